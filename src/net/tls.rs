@@ -140,9 +140,9 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
 /// Builds an HTTP client's configuration. Unlike [`client_config`], it uses the cache of the
 /// system's CAs.
 ///
-/// A client for plain HTTP needs one too, because a proxy or a redirect may lead to TLS. It reads
-/// the system's CAs only when that happens. If one of its `files` is unusable, it trusts no CA
-/// instead of failing.
+/// A client for plain HTTP also needs a TLS configuration, because a proxy or a redirect may lead
+/// to TLS. It reads the system's CAs only when that happens. If one of its `files` is unusable, it
+/// trusts no CA instead of failing.
 pub(crate) fn http_client_config(
     files: &TlsFiles,
     is_https: bool,

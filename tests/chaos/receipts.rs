@@ -15,8 +15,7 @@ use crate::walk::Walk;
 const TRACED_EVENTS_PER_RELAY: usize = 3;
 
 impl Walk<'_> {
-    /// Audits each relay that has not been dropped, and traces a few of its events. This requires a
-    /// settle point, when no event is pending.
+    /// Audits each live relay, and traces a few of its events. This requires a settle point.
     pub fn check_receipts(&mut self) -> Result {
         for relay in self.live_relays() {
             if !self.check_audit(relay)? {
@@ -148,10 +147,10 @@ impl Walk<'_> {
             "dead_lettered" => obligation.is_dead_letter,
             _ => false,
         };
-        // Events can share an ID, because some IDs are unique only per aggregate, and serial IDs
-        // restart after a truncation. `trace` may then describe another event, so any
-        // answer is accepted. The exception is an event that was traced within its table and still
-        // has its row, because that row identifies it.
+        // If another event has the same ID, accept any answer, because `trace` may describe that
+        // event. This happens because some IDs are unique only per aggregate, and serial IDs
+        // restart after a truncation. However, an event that was traced within its table is
+        // unambiguous while its row exists.
         let may_be_another_event = !is_serial_row || traced["events"][0]["has_row"] == false;
         let is_id_shared = self.events.iter().filter(|it| it.id == id).count() > 1;
         let is_ambiguous = may_be_another_event && is_id_shared;

@@ -32,8 +32,8 @@ pub(super) fn reject_masked_columns(
     let mut count = 0;
     for (name, setting) in connector.read_with_prefix("column.") {
         // An include list hides the columns that it does not match. The other options affect those
-        // that they match. An include list is checked only against the additional columns:
-        // a working connector already includes the roles' columns.
+        // that they match. An include list is checked only against the placements, because a
+        // working connector already includes the ID, aggregate and payload columns.
         let (verb, columns, hides_matching_columns) = match name.split('.').next() {
             Some("mask") => ("masks", &sent_columns, true),
             Some("truncate") => ("truncates", &sent_columns, true),

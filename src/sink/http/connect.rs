@@ -58,7 +58,8 @@ pub(in crate::sink) async fn open_pool(
         proxy => proxy,
     };
     let is_direct = proxy.is_none();
-    // `proxy` is only a `host:port`. With the scheme `http`, the test starts no TLS with the proxy.
+    // `proxy` is only a `host:port`. Prefix it with `http://`, so that `probe` starts no TLS with
+    // the proxy.
     let peer = proxy.map_or_else(|| address.to_owned(), |proxy| format!("http://{proxy}"));
     timeout(CONNECT_TIMEOUT, probe(address, tls_settings, &peer))
         .await

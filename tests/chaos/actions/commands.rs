@@ -32,12 +32,11 @@ pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Runs `clean` with a `--keep` so short that every row is old enough to be deleted. If the
-/// scenario has background retention, rows get a creation time 10 minutes in the past, so one
-/// minute is short enough.
+/// Runs `clean` with a `--keep` so short that every row is old enough to be deleted. A scenario
+/// with background retention backdates its rows by 10 minutes, so `--keep 1m` suffices there.
 pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // `clean` may delete rows that a running resend has yet to send. Tell the walk's checks to
-    // accept the resulting incomplete keys.
+    // `clean` may delete rows that a running resend has yet to send, so the checks must accept
+    // incomplete keys.
     walk.record_resend_disturbance(&Disturbance::Cleanup);
     let keep = if walk.scenario.retention { "1m" } else { "1ms" };
     walk.run_interruptible_command(relay, &["clean", "--keep", keep])
@@ -116,9 +115,9 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Removes a slot that `drop` has kept, and returns whether it still held events.
 ///
-/// If a slot has neither relay state nor a record that `init` created it, as after an earlier
-/// release's interrupted `init`, the next `init` *adopts* the slot: it uses it, but records that
-/// another client created it. `drop` keeps such a slot, with its events, unless `--slot` names it.
+/// An earlier release's interrupted `init` can leave a slot with neither relay state nor a record
+/// of its creator. The next `init` *adopts* that slot, and records it as another client's. `drop`
+/// keeps an adopted slot, with its events, unless `--slot` names it.
 fn drop_adopted_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let mut held_events = false;
     for slot in walk.slots(relay) {

@@ -130,8 +130,9 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
 
 /// If the stored progress is older than the parked events, their rows are part of the gap too. The
 /// relay could then deliver them either from the store, in commit order, or by the backfill, in
-/// `seq` order. It must prefer the store, because the two orders can differ. The exception is a key
-/// of which the backfill also repeats an older, delivered event.
+/// `seq` order. It must prefer the store, because the two orders can differ. However, if the
+/// backfill also repeats an older, delivered event of a key, that key's parked events must come
+/// from the backfill too.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unprocessed() {
     let mut fixture = create_fixture(Server::Newest).await;
@@ -143,8 +144,8 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     let mut relay = Relay::streaming(&fixture.settings).await;
 
     // Save the current progress. The relay's state is JSON in the row `<slot>/state` of
-    // `pgoutbox.relay`: the column `polled` has the progress, and `resend` has the tables and
-    // their pins.
+    // `pgoutbox.relay`. That row reuses two columns despite their names: `polled` has the progress,
+    // and `resend` has the tables and their pins.
     let is_state_row = "slot LIKE '%/state'";
     sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {is_state_row}")).await;
 

@@ -6,8 +6,7 @@
 //!
 //! The RabbitMQ sink is named `tasks`.
 //!
-//! By default, the relay parks an event that no queue receives. Strings such as `doubt` are only
-//! labels in the names of test resources.
+//! By default, the relay parks an event that no queue receives.
 
 use serde_json::{Value, json};
 
@@ -106,7 +105,8 @@ async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: Rabbit
 }
 
 /// If one of an event's queues is full, RabbitMQ rejects the event but still adds it to the other
-/// queues. Each plain retry would therefore put another copy into `billing`.
+/// queues. Each retry that is published therefore puts another copy into `billing`. To limit these
+/// copies, the sink fails most retries without publishing them.
 async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: RabbitVersion) {
     let fixture = Fixture::new(version, "flood").await;
     let limits = json!({"x-max-length": 0, "x-overflow": "reject-publish"});

@@ -55,11 +55,10 @@ impl Fallback {
     /// specific reason than a rejection.
     pub fn failure_to_report(self, second: Failure) -> Failure {
         debug!(first = %self.first, %second, "both attempts failed");
-        // These failures of the second attempt say little: a rejection, which may only mean that
-        // the server insists on TLS, and a permanent failure without a code, which is the
-        // client's own refusal, for example to send a cleartext password.
-        // Any other SQLSTATE is more specific, and so is a network error, which is transient and
-        // has no code.
+        // A network error, which is transient and has no code, is specific. So is any SQLSTATE but
+        // a rejection, which may only mean that the server insists on TLS. A permanent failure
+        // without a code is not specific: the client itself has refused, for example to send a
+        // cleartext password.
         let is_second_more_specific = match second.error_code() {
             Some(_) => !is_rejection(&second),
             None => second.class() == FailureClass::Transient,

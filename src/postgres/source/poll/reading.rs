@@ -1,11 +1,13 @@
 //! Runs the poller's [`Round`]: selects the tables that may have new rows, reads their pages and
 //! records the progress.
 //!
-//! A round takes a snapshot, `to`, and reads each table in one of two ways: the rows whose
-//! transaction is new in that snapshot, or the rows whose status column is not set. The progress
-//! that the tables share advances to the snapshot only after every table has been read or pinned. A
-//! table whose reads fail is suspended, which pins it. It *rejoins* the shared progress once it has
-//! caught up.
+//! A round takes a snapshot, `to`, and reads each table in one of two ways. Polling *by
+//! transaction* reads the rows whose transaction is new in that snapshot. Polling *by status
+//! column* reads the rows in which that column is not set.
+//!
+//! The progress that the tables share advances to the snapshot only after every table has been read
+//! or pinned. A table whose reads fail is suspended, which pins it. It *rejoins* the shared
+//! progress once it has caught up.
 //!
 //! A table's `entry` in the state has its pin and, in `mark`, the status column by which it was
 //! last polled.
@@ -74,8 +76,8 @@ impl Poller {
             && matches!(self.polling_status_column(table), Ok(None))
     }
 
-    /// Takes the snapshot of a new round and selects its tables. It always returns `true`, because
-    /// the round continues.
+    /// Takes the snapshot of a new round and selects its tables. Returns `true`, because the round
+    /// continues.
     async fn begin_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         let began = Some(Instant::now());
         let owner = &self.feed.ledger.owner;
@@ -174,7 +176,7 @@ impl Poller {
         Ok(tables.keys().copied().filter(|oid| has_rows.get(oid) != Some(&false)).collect())
     }
 
-    /// Records that the shared progress advances to the round's snapshot.
+    /// Advances the shared progress to the round's snapshot.
     fn end_round(&mut self, Round { to, snapshot_time: at, has_events, began, .. }: Round) {
         // Backfills get as much time as this round took. With only one page per round, the
         // backfills of many small tables would each wait for a whole round.
@@ -210,10 +212,12 @@ impl Poller {
         }
     }
 
-    /// After a migration has replaced a column, records that a table has no unread rows from before
-    /// that migration, by raising its [`State::caught_up_xid`]. `next_xid` is the server's next
-    /// transaction ID at the start of the round that has just ended. Only tables that are polled by
-    /// a status column need this record, because the progress of the others shows it.
+    /// Raises [`State::caught_up_xid`] for each table that was read to its end after a migration
+    /// replaced a column. Later rows then need not be held for values that the migration may have
+    /// dropped. Only polling by status column needs this, because other tables derive the ID from
+    /// their progress.
+    ///
+    /// `next_xid` was the server's next transaction ID when the finished round began.
     fn record_caught_up_xids(&mut self, next_xid: u64) {
         let ledger = &mut self.feed.ledger;
         for table in self.catalog.tables.values() {
@@ -265,18 +269,17 @@ impl Poller {
         // This waits for room in the window, and returns how large the page may be.
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
-        // An unfinished read by transaction continues with its own snapshot, after the last value
-        // of the table's order column that it has read. `round.listed_rows` caches the list of its
-        // next rows.
+        // When polling by transaction, an unfinished read keeps its own snapshot, and continues
+        // after the last value that it has read from the order column. `round.listed_rows` caches
+        // the list of its next rows.
         let (to, after) = match self.tables.cursor(oid) {
             Some(ReadCursor::Round(to, after)) if status_column.is_none() => {
                 (to.clone(), Some(*after))
             }
             _ => (round.to.clone(), None),
         };
-        // `NewRows::until` builds the query by transaction, or gives `None` if the table lacks the
-        // columns for it. The code `CHANGED` then reports that the table's definition has
-        // changed. From here on, `after` is where the next page starts, or `None` at the end.
+        // `NewRows::until` returns `None` if the table lacks the columns for polling by
+        // transaction. The new `after` is where the next page starts, or `None` at the end.
         let (page, after) = match (&status_column, NewRows::until(&to, table, &ledger.state)) {
             (None, Some(rows)) => {
                 rows.page(
@@ -313,9 +316,10 @@ impl Poller {
         let next = after.map(|after| ReadCursor::Round(to.clone(), after));
         self.tables.entry(oid).on_page_sent(next);
 
-        // A table that was suspended in the middle of an earlier round has just read a page of that
-        // round. After the last such page, its own progress advances to the earlier
-        // snapshot. It remains the current table, and is next read up to this round's snapshot.
+        // The snapshots differ if this page belongs to an earlier round, during which the table was
+        // suspended. After the last such page, advance the table's own progress to the earlier
+        // snapshot. The table remains the current one, and is next read up to this round's
+        // snapshot.
         if to != round.to {
             if after.is_none() {
                 round.listed_rows = RowPlaces::default();
@@ -367,7 +371,7 @@ impl Poller {
         let ledger = &self.feed.ledger;
         let identity = table.row_identity_sql();
         let waiting = ledger.mark_queue.waiting().filter(|it| it.table.oid == table.oid);
-        // The code makes the poller treat this failure like a lock timeout on the table.
+        // Borrow the SQLSTATE of a lock timeout, so that the poller treats this failure like one.
         if waiting.map(|it| it.rows.len()).sum::<usize>() >= MAX_UNMARKED_ROWS {
             return Err(Failure::transient(format!(
                 "too many delivered rows of `{}` cannot be marked",

@@ -18,9 +18,8 @@ impl Queues {
             keys.values().map(|key| u64::from(key.stored_count)).sum::<u64>()
         );
 
-        // The count and the cost of the loaded events match, and every retried event belongs to a
-        // running retry. `loaded` has one entry per loaded event: the retry that sent it,
-        // which charges the same cost for each of its events.
+        // `loaded_events` and `loaded_cost` match the events in `origins` that came from the store.
+        // `loaded` lists the retry of each such event, because the retry knows the event's cost.
         let from_store = origins.iter().filter(|origin| matches!(origin, Origin::Stored { .. }));
         let loaded: Vec<_> =
             from_store.filter_map(|origin| retries.all.get(&origin.retry()?)).collect();
@@ -30,6 +29,7 @@ impl Queues {
             retries.loaded_cost,
             loaded.iter().map(|retry| retry.cost_per_event).sum::<usize>()
         );
+        // Every retried event belongs to a running retry.
         assert!(
             origins
                 .iter()
@@ -60,8 +60,8 @@ impl Queues {
         for (id, key) in keys {
             let running_retry = key.retry().and_then(|retry| retries.all.get(&retry));
             let in_flight = running_retry.map(|retry| retry.in_flight);
-            // `next_page` says where the key's stored events continue. A waiting or due key that
-            // has none must have held events.
+            // A waiting or due key needs something to retry: a next page of stored events, or else
+            // held events.
             let has_events_to_retry = match key.next_page() {
                 Some(_) => key.stored_count > 0,
                 None => key.stored_count == 0 && held.contains_key(id),

@@ -78,7 +78,7 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
         assert_eq!(found(filter.clone(), None).await, expected, "{filter:?}");
     }
 
-    // This is the ID of event `a`, whose place is the commit LSN `0/1` and the ordinal 0.
+    // This is the ID of event `a`.
     let mut row = show(&fixture.session, SLOT, "e-0/1:0").await.unwrap().remove(0);
     let column = &row.columns[3];
     assert_eq!((&*column.name, column.value.as_deref()), ("type", Some("Placed")));

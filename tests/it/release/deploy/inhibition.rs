@@ -1,5 +1,5 @@
-//! Tests Alertmanager's inhibition rules in `deploy/alertmanager` with the labels that the
-//! Prometheus rules produce.
+//! Tests Alertmanager's inhibition rules in `deploy/alertmanager` with the alerts of the Prometheus
+//! rules, and with the *built-in* alerts, which the relay sends itself.
 //!
 //! A *source* alert inhibits a *target* alert if both satisfy a rule's matchers and agree on each
 //! label in its `equal`. A missing label counts as empty, so an alert whose expression aggregates a
@@ -107,8 +107,8 @@ fn prometheus_alerts(origin: Origin) -> Vec<Alert> {
     alerts
 }
 
-/// Returns the alerts that the relay sends itself. They have the names and severities of the
-/// Prometheus rules, but are never aggregated, and have no `namespace` or `job`.
+/// The built-in alerts have the names and severities of the Prometheus rules, but are never
+/// aggregated, and have no `namespace` or `job`.
 fn built_in_alerts(origin: Origin) -> Vec<Alert> {
     let origin = Origin { namespace: "", job: "", ..origin };
     prometheus_rules().values().map(|rule| alert_with_all_labels(rule, origin)).collect()

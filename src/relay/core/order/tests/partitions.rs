@@ -60,8 +60,7 @@ struct Model {
     now: Instant,
     /// The key of each event, in commit order.
     event_keys: Vec<u64>,
-    /// The log of each partition, which has its events in the order in which the broker wrote
-    /// them.
+    /// Each partition's events, in the order in which the broker wrote them.
     logs: BTreeMap<u64, Vec<u64>>,
     /// The topic's actual partition count.
     partitions: u64,
@@ -107,8 +106,7 @@ impl Model {
         self.logs.entry(self.lane(event)).or_default().push(event);
     }
 
-    /// Picks the lane of the event in flight at index `which`, which wraps around, and delivers
-    /// that lane's oldest event.
+    /// Delivers the oldest event in flight of one lane. The random number `which` picks the lane.
     fn acknowledge(&mut self, which: usize) {
         let (_, selected_event) = self.in_flight[which % self.in_flight.len()];
         let lane = self.lane(selected_event);
