@@ -25,7 +25,6 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         measure_partitioned_audit(bench, report).await;
     }
     if report.selects_any_in("audit/trace") {
-        // The table `timed` has a column `created_at`, and the table `timeless` does not.
         let keep_created_at = "";
         measure_trace(bench, report, "timed", keep_created_at).await;
         measure_trace(bench, report, "timeless", "ALTER TABLE timeless DROP created_at").await;
@@ -100,8 +99,8 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
         sql.run(&insert_rows_sql("audited", rows, rows_per_transaction, "to_jsonb(n)")).await;
         deliver_pending_rows(&settings).await;
 
-        // The first audit round begins a minute after the start, so it is not included in
-        // `blocks_before`.
+        // A relay waits a minute before its first audit round, so `blocks_before` does not include
+        // that round.
         let mut relay = Relay::streaming(&settings).await;
         sleep(STATISTICS_DELAY).await;
         let blocks_before = query_number(bench, &blocks_read_query).await;
@@ -131,8 +130,9 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
     topics.delete("bench").await;
 }
 
-/// Times `pgoutbox trace` for a key and for a deleted row, with a week of receipts at four writes
-/// per second. The reference is the search for an unknown ID, which reads all receipts once.
+/// Times `pgoutbox trace` for a key and for a deleted row. The database already has four receipts
+/// for each second of the past week. The reference is the search for an unknown ID, which reads all
+/// receipts once.
 ///
 /// `drop_created_at` is the SQL that removes that column from `table`, or is empty to keep it.
 async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at: &str) {

@@ -1,9 +1,7 @@
 //! Implements the commands for a Cassandra source. They return the same report types as
 //! PostgreSQL's, for `cli` to print.
 //!
-//! ARCHITECTURE.md defines the backend's terms. Each shard of a group keeps its stored state in one
-//! `StatePartition`. A *minute* is a number that counts from 1970. A resend request's *extension*
-//! holds the fields that earlier releases do not know, such as `only` and `strays`.
+//! The module `crate::cassandra` defines the backend's terms.
 //!
 //! This file has `init`, `check`, `clean` and `drop`, and each submodule serves the command of its
 //! name.
@@ -105,8 +103,7 @@ pub(super) async fn check(
         }
         Outcome::Error(failure) => Finding::from_failure(subject, &failure),
     };
-    // The checks list some of the buckets, and return the *head* of each: the location of its first
-    // listed row.
+    // The checks list some of the buckets, and return the head of each.
     let (checks, bucket_heads) = connection.all_checks(config).await;
     let mut findings: Vec<Finding> = checks.into_iter().map(finding).collect();
     // `keep` is the retention period. Without one, the finding is `ok` rather than a warning,

@@ -190,6 +190,7 @@ pub async fn find_new_topic_starts(
         floors.extend(adopted.clone());
         // The cursor is determined below.
         let mut start = TopicStart { cursor: Cursor::default(), layout: config.layout(), floors };
+        // Pair each partition with its floor.
         let partitions = start.partition_floors(0..config.partitions);
 
         // Search from one minute before the lowest floor, because a minute's bucket can hold a row
@@ -255,9 +256,8 @@ async fn describe_skipped_rows(
     }
 }
 
-/// Returns whether `init` may create `table`. It may always create the relay's own tables, but the
-/// application's only with `create_table`. Only the application's tables have `settings`, because
-/// only their names are configurable.
+/// Returns whether `init` may create `table`. The application's tables need `create_table`, but the
+/// relay's own do not. Those have fixed names, so no `settings` name them.
 fn may_create(table: &TableSpec, create_table: bool) -> bool {
     create_table || table.settings.is_none()
 }

@@ -314,9 +314,8 @@ impl<'e> Row<'e> {
             }
             ValueSource::Null(name) => name.clone(),
             ValueSource::Filtered(source, _) => self.source_name(source),
-            // The other sources need no name. Errors about a NULL never concern constants or
-            // metadata such as `@lsn`, and the error for a missing column already
-            // includes its name.
+            // Constants and metadata such as `@lsn` get no name, because they cannot be NULL. The
+            // error for a missing column already includes its name.
             _ => String::new(),
         }
     }

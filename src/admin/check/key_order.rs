@@ -39,7 +39,6 @@ pub(super) fn wide_group_warnings(config: &Config, shapes: &[Shape]) -> Vec<Find
     warnings_of_tables(config, shapes, wide_groups::check_table)
 }
 
-/// Applies `check` to each table, and removes duplicate warnings.
 fn warnings_of_tables(
     config: &Config,
     shapes: &[Shape],
@@ -114,6 +113,7 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
             show_template(topic)
         );
         let mut fix = format!("remove `${{{name}}}` from `{word}`");
+        // Only a column can be added to the ordering key.
         if let Some(order_by) = key.order_by_with(name) {
             fix.push_str(&format!(
                 "; or, if it is constant for each key, add it to the ordering key: `{order_by}`"
@@ -153,8 +153,8 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
         let fix = match (key.is_absent(), key.order_by_with(name)) {
             (true, Some(order_by)) => format!("in the table's settings, `{order_by}`"),
             (true, None) => "`key: null`".to_owned(),
-            // If the message key is a single column, one message group for each of its values, such
-            // as each tenant or account, is usually intended.
+            // A message key of one column, such as the tenant, usually means that the user wants
+            // one message group per tenant. Offer that too.
             (false, Some(_)) if !rules.has_partitions && message_key.parts.len() == 1 => format!(
                 "`key: {}`; or, for one ordered group per `{name}`, `{}` in the table's settings",
                 key.suggested_message_key(),

@@ -6,7 +6,7 @@
 //! column names. A trial uses such a guess, or creates a missing table, only with the user's
 //! consent.
 //!
-//! The results are stored in [`DiscoveredSetup`], from which the configuration is then generated.
+//! The configuration is generated from the results in [`DiscoveredSetup`].
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -106,9 +106,9 @@ impl DiscoveredSetup {
         // A payload column of type `oid` gets a warning, because it only refers to a large object.
         self.payload_warning = large_object_payload(table);
 
-        // The default route uses the aggregate ID as the message key, so a sink without keys, such
-        // as RabbitMQ, does not need that role. A table that lacks it counts as standard
-        // only if the user has chosen it with `--table`.
+        // A sink without message keys, such as RabbitMQ, needs no aggregate ID, because the default
+        // route uses it only as the key. A table without one counts as standard only if the user
+        // has chosen it with `--table`.
         let is_needed = |role: &Role| {
             self.sink.as_ref().is_none_or(CommandLineSink::has_message_keys)
                 || *role != Role::AggregateId

@@ -55,10 +55,9 @@ impl ResendArgs {
                 if job.is_canceled {
                     break;
                 }
-                // The relay normally removes the entries that it has repaired. An entry for a whole
-                // table can be left over, because the shard that recorded it may no longer exist
-                // after a reshard. Remove such entries here, but only if all shards have taken
-                // part, because otherwise only part of the table was resent.
+                // Dismiss only the entries for a whole table, and only if all shards have resent
+                // their part of it. The relay normally removes what it has repaired, but the shard
+                // that recorded such an entry may no longer exist after a reshard.
                 covered_entries.retain(|entry| entry.key.is_none() && has_all_shards);
                 jobs.dismiss(covered_entries).await?;
             }

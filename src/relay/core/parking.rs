@@ -80,9 +80,8 @@ pub(super) struct Parker {
     /// The request that is being served. It comes from an operator, or is a refresh that the
     /// parker has started because its queues may no longer match the store.
     request: Option<ActiveRequest>,
-    /// Whether the store must be read again, because it has moved new dead letters out of their
-    /// keys' queues. They await delivery to a dead-letter destination, which `queues` does not
-    /// know yet.
+    /// Whether the store must be read again. It has created queues for dead letters that must still
+    /// be sent, and `queues` lacks them.
     must_reconcile: bool,
     /// The stored events that a broker may already have, so that an operator's skip may come too
     /// late to prevent their delivery. Either an earlier session may have transmitted them, or
@@ -90,9 +89,8 @@ pub(super) struct Parker {
     stored_in_doubt: InDoubtEvents,
     /// Something has changed that may allow a retry.
     may_retry: bool,
-    /// Whether an operator has asked to skip events in this session.
-    ///
-    /// Intake must then not send a backfilled event again, because it may be one of those skipped.
+    /// Whether an operator has asked to skip events in this session. Intake must then not [repeat a
+    /// backfilled event](super::overlap), because that event may have been skipped.
     has_skipped: bool,
     /// The schema and name of each table whose keys are deferred.
     deferred_tables: HashSet<(String, String)>,
@@ -136,8 +134,7 @@ impl Parker {
             opened_at: cx.now.instant,
             schemas_retried_at: cx.now.instant,
         };
-        // Build the queues from the store's summary. The same update runs after an operator's
-        // request, where it must also account for skipped events.
+        // Build the queues from the store's summary.
         parker.reconcile_without_skips(cx, content);
         parker
     }
@@ -200,8 +197,8 @@ impl Parker {
             && !queues.has_halting_events()
     }
 
-    /// Whether the store has a job running, delivered rows to remove, or held events to take. A
-    /// stop waits for all of these.
+    /// Whether a store job is running, delivered rows await removal, or held events can still be
+    /// parked. A stop waits for all of these.
     pub(super) fn has_pending_writes(&self, cx: &Context<'_>) -> bool {
         let queues = &self.queues;
         self.has_store()
@@ -251,12 +248,10 @@ impl Parker {
     /// The group of the earlier events that must precede this one.
     fn group_of_key(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         let id = QueueId::new(Some(event.sink), event.ordering_key, place);
-        // Even if its own queue is empty, the event may have to wait for another: that of its key's
-        // events without a route, or that of the events of its table or message prefix
-        // whose keys are unknown.
+        // Even if its own queue is empty, the event must wait behind earlier events of its key that
+        // have no route. It must also wait behind those under its table-wide key.
         self.queues.group_of(id).or_else(|| {
-            // Search for queues that precede `id`. That queue itself has just been checked, so the
-            // search ignores it.
+            // The event's own queue has just been checked.
             let ignored_queue = id;
             self.queues.predecessor_group(
                 ignored_queue,
@@ -451,7 +446,6 @@ impl Parker {
         }
     }
 
-    /// Decides which held events to store now.
     fn flush_mode(&self, cx: &Context<'_>) -> Flush {
         // If an exhausted source's events are being evicted from an unreachable sink, the usual
         // delay before parking would only stall the source.
@@ -468,7 +462,8 @@ impl Parker {
         }
     }
 
-    /// Creates a store job that parks the held events which `flush` selects.
+    /// Creates a store job that parks the held events which `flush` selects. During an outage, the
+    /// parking allowance limits their size.
     fn write_held(&mut self, cx: &mut Context<'_>, flush: Flush) {
         if !self.may_write() {
             return;

@@ -122,9 +122,9 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
         backlog.ensure_partly_delivered(deployment)
     });
 
-    let (_old_primary, promotion) = watch_standby(deployment);
+    let (_, promotion_watcher) = watch_standby(deployment);
     deployment.cluster.members[old_primary].signal(Signal::KILL);
-    wait_for_promotion(deployment, &promotion)?;
+    wait_for_promotion(deployment, &promotion_watcher)?;
     expect_now(
         "an unfinished catch-up at the promotion",
         backlog.ensure_partly_delivered(deployment),

@@ -58,7 +58,7 @@ async fn the_pool_grows_for_a_distant_broker_and_shrinks_when_idle_without_dupli
     let topics = Topics::new(&kafka_brokers(), "pool");
     let (_proxy, brokers) = distant_broker().await;
     topics.create("order", 40, 1, &[]).await;
-    // One producer is too few only if each partition needs a request of its own.
+    // Turn `merge_requests` off, or one producer would be enough and the pool would not grow.
     let sink = json!({"kafka": {"brokers": brokers, "max_producers": 3, "merge_requests": false}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
     let relay = Relay::streaming(&outbox.settings).await;

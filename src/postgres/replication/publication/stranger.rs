@@ -32,15 +32,15 @@ FROM ancestor
 JOIN pg_class AS class ON class.oid = ancestor.relid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
 
-/// Returns the [`UnpublishedTableFacts`] of the table `$2`.`$3` for the publication `$1`. `$5` and
-/// `$6` are the schemas and names of the configured tables.
+/// Returns the [`UnpublishedTableFacts`] of the table `$2`.`$3` for the publication `$1`. `$4` is
+/// the transaction that wrote the streamed row. `$5` and `$6` are the schemas and names of the
+/// configured tables.
 ///
-/// `$4` is the transaction that wrote the streamed row. `may_be_member` is true if rows of some
-/// configured table can arrive under another name. That applies to:
+/// `may_be_member` is true if rows of some configured table can arrive under another name. That
+/// applies to:
 ///
-/// - a partitioned table, if `publish_via_partition_root` is off. The option may also have been off
-///   for this row if the publication was last changed by `$4` or a later transaction, which the
-///   comparison of the two ages detects.
+/// - a partitioned table, if `publish_via_partition_root` is off or may have been off for this row.
+///   It may have been off if the publication's last change (`xmin`) is no older than `$4`.
 /// - an ordinary table that has or once had inheritance children.
 const UNPUBLISHED_TABLE_SQL: &str = "\
 SELECT puballtables OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_namespace ON pg_namespace.oid = pnnspid

@@ -7,8 +7,7 @@
 //! 2. The request is *submitted*. The store applies it, and answers with a summary of its content.
 //! 3. The queues in memory are reconciled with that content, and the operator gets a reply.
 //!
-//! The parker also requests a refresh itself when its queues may be out of date. The reply to a
-//! skip counts the events that are in doubt.
+//! The parker also requests a refresh itself when its queues may be out of date.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -83,8 +82,6 @@ impl Parker {
         } else {
             self.request = Some(ActiveRequest::new(request, cx.now.instant));
             if self.has_skip_request() {
-                // From now on, intake must not repeat a backfilled event, which may be among the
-                // skipped ones.
                 self.has_skipped = true;
             }
             self.advance_request(cx);
@@ -124,7 +121,7 @@ impl Parker {
         }
     }
 
-    /// Flushes what is in memory, and submits the pending request once that is done.
+    /// Flushes the held events, and then submits the pending request.
     pub(super) fn advance_request(&mut self, cx: &mut Context<'_>) {
         let Some(ActiveRequest { request, flush_deadline: Some(deadline) }) = &self.request else {
             return;
@@ -227,7 +224,7 @@ impl Parker {
         // event.
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
-        // `answer` repeats the two counts, because a released log field must not disappear.
+        // The log field `answer` is redundant, but stays because earlier releases have it.
         info!(events, keys, ?answer, "retrying parked events at an operator's request");
         cx.pipeline.journal.log_activity(
             Tone::Plain,
@@ -274,11 +271,10 @@ impl Parker {
     /// Takes skipped events from the sinks, which would otherwise send them.
     fn cancel_deliveries(&mut self, cx: &mut Context<'_>, skipped: &HashSet<Place>) {
         for index in cx.pipeline.dispatch.indexes() {
-            // After a configuration change, two events can have the same place. Cancelling the
-            // wrong stored event or lookahead probe is harmless, because it is read
-            // again. An event from the source would be lost, so its ID must match too:
-            // `barrier_if_stored` returns `Some` only if the store has a row with both this place
-            // and this ID.
+            // Two events can share a place, because a configuration change can alter which rows of
+            // a transaction are counted. Cancelling the wrong stored event or lookahead probe is
+            // harmless, because it is read again. An event from the source would be lost, so
+            // `barrier_if_stored` must also find its ID in the store.
             let is_skipped = |unsettled: &Unsettled| {
                 skipped.contains(&unsettled.place)
                     && match unsettled.origin {
@@ -300,7 +296,6 @@ impl Parker {
         }
     }
 
-    /// Updates the queues to match the store's content, when no event has just been skipped.
     pub(super) fn reconcile_without_skips(&mut self, cx: &mut Context<'_>, content: StoreContent) {
         let skipped = HashSet::new();
         let skipped_held = &[];
@@ -311,8 +306,8 @@ impl Parker {
     /// events in `skipped_held` were skipped. Settles those held events, and returns the places
     /// of the ones that the store has not recorded.
     ///
-    /// For example, an oversized event is stored as a reference to its outbox row, so it cannot be
-    /// stored if that row is gone.
+    /// The store cannot record every event. For example, it keeps an oversized event only as a
+    /// reference to its outbox row, and that row may be gone.
     fn reconcile(
         &mut self,
         cx: &mut Context<'_>,
@@ -347,8 +342,8 @@ impl Parker {
                 // A held event's copy is normally deleted when the event is settled. That row now
                 // records the skip, so it must stay.
                 self.queues.keep_stored_row(event.number);
-                // The reply looks up the events in doubt by place, and this event's place may have
-                // changed since it was sent.
+                // The reply looks up the events in doubt by place, but polling and backfills give a
+                // row a new place whenever they read it.
                 convert::update_in_doubt_place(cx, &event);
                 unstored.push(event.place);
             }
