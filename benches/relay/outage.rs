@@ -1,10 +1,10 @@
 //! Runs `make bench-outage`, which measures what a broker outage costs the database, and how fast
 //! delivery resumes. `BENCH_SECONDS` sets the length of the outage in `outage/wal/…`.
 //!
-//! Each scenario has an `OutageFixture` with its own servers, whose JSON argument adds settings to
-//! `source.postgres`. At the end, `fixture.verify` waits for every event, checks each key's order,
-//! and returns the number of duplicates. The load comes from `fixture.write(events, keys,
-//! unrelated_wal_bytes)`, which commits the events and then writes other WAL.
+//! Each scenario has its own servers, in an [`OutageFixture`]. The load comes from
+//! `fixture.write(events, keys, unrelated_wal_bytes)`, which commits the events and then writes
+//! other WAL. At the end, `fixture.verify` waits for every event, checks each key's order, and
+//! returns the number of duplicates.
 
 #[path = "outage/plot.rs"]
 mod plot;
@@ -26,7 +26,8 @@ use crate::support::{
 const MIB: u64 = 1 << 20;
 const RETAINED_WAL_BYTES_QUERY: &str =
     "SELECT pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots";
-/// The most WAL that the slot should retain: the budget of 128 MiB, plus two minutes at 2 MiB/s.
+/// The most WAL that the slot should retain: the budget of 128 MiB, plus 240 MiB. PostgreSQL
+/// advances `restart_lsn` late, so the target allows for two more minutes of writes at 2 MiB/s.
 const TARGET_RETAINED_MIB: f64 = 368.0;
 const TARGET_DRAIN_SECONDS: f64 = 120.0;
 const TARGET_RECOVERY_SECONDS: f64 = 60.0;
@@ -130,7 +131,6 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
                 .await;
         }
         samples.push(fixture.query_number(RETAINED_WAL_BYTES_QUERY).await as f64 / MIB as f64);
-        // The relay crashes and restarts halfway through the outage.
         if second == seconds / 2
             && let Some(relay) = &mut relay
         {
@@ -227,9 +227,9 @@ async fn time_parked_drain() -> f64 {
     let _relay = Relay::streaming(&fixture.settings).await;
 
     fixture.sink.stop().await;
-    // The relay stops parking if the parked events would take more than a tenth of the WAL written
-    // during the outage. So each transaction is followed by 1.25 MiB of unrelated WAL, which is
-    // enough for its events to be parked.
+    // Follow each transaction with enough unrelated WAL for its events to be parked. The relay
+    // stops parking if storing the events needs more than a tenth as many bytes as the outage's
+    // WAL.
     let unrelated_wal_bytes = MIB * 5 / 4;
     let transactions = 1000;
     let events_per_transaction = 100;
@@ -274,8 +274,6 @@ async fn time_slot_recovery() -> f64 {
     wait_until("parked events", async || (fixture.parked_count().await == events).then_some(()))
         .await;
 
-    // More events are committed just before and just after the slot is lost. The outage then lasts
-    // for another 20 seconds.
     fixture.write(events, keys, NO_UNRELATED_WAL).await;
     fixture.invalidate_slot().await;
     fixture.write(events, keys, NO_UNRELATED_WAL).await;

@@ -1,6 +1,6 @@
 //! Defines the contract between the core and a backend's *resender*, which finds delivered events
 //! and has the core send them again. The resender gives [`ResendOrder`]s, and receives
-//! [`ResendReport`]s. Keys are hashes of ordering keys.
+//! [`ResendReport`]s. Both identify an ordering key by its `u64` hash.
 //!
 //! 1. The resender has the core *watch* some keys. Their [live](super::core) events are delivered
 //!    as usual, but also *noted*: the core keeps their IDs.
@@ -71,9 +71,9 @@ pub struct WatchedKeys {
     /// see their rows yet. The resender waits until they are visible, so that it does not miss
     /// a key's newest event.
     pub recent_xids: Vec<u32>,
-    /// The watched keys that the resend must leave out, because they have held or parked events. A
-    /// key is not listed if its events only wait for an outage to end, or for their turn
-    /// afterwards, because the resend can wait for that.
+    /// The watched keys that the resend must leave out, because they have held or parked events.
+    /// Events that are only delayed by an outage do not count, because the resend can wait for
+    /// their delivery.
     pub parked: HashSet<u64>,
 }
 
@@ -100,8 +100,8 @@ pub struct ResentEvent {
     pub ticket: ResendTicket,
     pub event: OutboxEvent,
     pub transaction: Transaction,
-    /// Whether the resend has already failed for this event or its key. The event is then not
-    /// sent, but only routed to learn its destination, and reported as rejected.
+    /// Whether the resender has given up on this event or its key. The core then only routes the
+    /// event to learn its destination, and reports it as rejected.
     pub is_omitted: bool,
 }
 
@@ -197,7 +197,7 @@ pub fn message_with_fix(failure: &Failure) -> String {
 pub struct Resender {
     orders: mpsc::Receiver<ResendOrder>,
     wake: Arc<Notify>,
-    /// Holds the task, if there is one, and aborts it when dropped.
+    /// Aborts the task when dropped.
     worker: JoinSet<()>,
 }
 

@@ -235,7 +235,7 @@ impl Status {
             problem.link_runbook(&self.config.alerts);
         }
         snapshot.attention = list_attention(&snapshot);
-        // The active instance reports its current status, instead of its entry in the roster.
+        // If this instance is the active one, use the new snapshot instead of its roster entry.
         if own_entry.is_active {
             snapshot.active = ActiveStatus::of(&snapshot);
         }
@@ -280,8 +280,8 @@ pub struct StatusSnapshot {
     pub reload: ReloadStatus,
     /// The current problems, the most severe first.
     pub problems: Vec<Problem>,
-    /// The problems and whatever else needs attention, with each failure stated once. Unlike
-    /// `problems`, it includes those of the active instance.
+    /// The problems and whatever else needs attention, with each failure stated once. On a standby,
+    /// this also includes the active instance's problems.
     pub attention: Vec<Attention>,
     /// The alerts that are firing.
     pub alerts: Vec<AlertStatus>,
@@ -486,8 +486,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_confirmed_lag_comes_from_the_newer_view_of_the_server() {
-        // This builds a sample with the server's WAL position and the slot's lag behind it, in
-        // bytes.
+        // `position` is the server's WAL position, and `lag` is the slot's lag in bytes.
         let monitor = |position, lag| SlotReport {
             wal_position: Lsn::new(position),
             slot: Some(SlotStatistics {

@@ -12,7 +12,7 @@
 //! | Ledger, number | The ledger, `Walk::events`, lists the events that the walk has written. An event's number is its index there |
 //! | Source | The index of an event's outbox table, or `None` for a logical message |
 //! | Obligation, exemption | An obligation records that one relay must deliver one event, and what it has delivered. An exemption excuses the event from the check of delivery or of order |
-//! | Exposure | A reason for exemptions: a relay may read events from the table (`TableRead`), or events may also miss its slot (`Gap`) |
+//! | Exposure | How far a fault or a command has weakened the guarantees for one source, which justifies exemptions |
 //! | Generation | The version of the configuration. Some events are written to be undeliverable, and the next generation relaxes the size limit, the route and the schema for them |
 //! | Disturbance | Something that the walk does, and that can keep a resend from completing a key |
 //! | Shape | The test's own description of a table's columns and partitioning |

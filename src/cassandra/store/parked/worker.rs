@@ -89,9 +89,10 @@ impl ParkedStore {
         Ok(store)
     }
 
-    /// Removes the waiting events of `topics` from `page` on, which is the first unsettled page.
-    /// The new session reads all rows of those pages again, under higher page numbers. If the
-    /// stored events stayed, an older row of the same key would queue behind them.
+    /// Removes the waiting events whose rows the new session reads again: those of `topics`, in the
+    /// first unsettled `page` or a later one. Queues are sorted by page number, and the rows get
+    /// higher numbers this time. If a stored event stayed, it would therefore precede an older row
+    /// of its key.
     ///
     /// Returns the page number at which the session starts, which is above those of all stored
     /// events.
@@ -258,7 +259,6 @@ impl ParkedStore {
             pages.push((*first, places, next));
         }
 
-        // Read all events together, and then divide them among their queues.
         let places: Vec<Place> = pages.iter().flat_map(|(_, places, _)| places).copied().collect();
         let mut events = self.index.load(&places).await?.into_iter();
         let page = |(first, places, next): (_, Vec<_>, _)| ParkedPage {
@@ -269,8 +269,8 @@ impl ParkedStore {
         Ok(pages.into_iter().map(page).collect())
     }
 
-    /// Deletes the delivered events at `places`. Those in `dead` were permanently rejected, and
-    /// stay as dead letters.
+    /// Deletes the events at `places`, except those that are also in `dead`. The former were
+    /// delivered, and the latter stay as dead letters.
     async fn remove(
         &mut self,
         places: &[Place],
@@ -430,7 +430,6 @@ impl ParkedStore {
             }
         }
 
-        // Update the index, and rebuild from it the set of rows that the source must omit.
         let records = &mut self.index.records;
         records.extend(written.into_iter().map(|(place, record, _)| (place, record)));
         records.retain(|place, _| !removed.contains(place));

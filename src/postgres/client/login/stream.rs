@@ -1,10 +1,10 @@
 //! Provides the stream that `login` hands to tokio-postgres after negotiating TLS. It enforces
 //! libpq's `require_auth`.
 //!
-//! tokio-postgres answers any authentication request, and has no way to restrict the methods. It
-//! accepts only such a request or an error as the server's first message. The stream therefore
-//! inspects that message, and fails the read before tokio-postgres has received all of a forbidden
-//! request.
+//! tokio-postgres answers any authentication request, so the stream must reject the forbidden
+//! methods. It fails the read before tokio-postgres has received all of such a request. Checking
+//! the server's first message suffices, because tokio-postgres fails unless that is an
+//! authentication request.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};

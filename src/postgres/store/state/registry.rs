@@ -96,11 +96,10 @@ pub struct TableEntry {
     /// wrote the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xid_column: Option<i16>,
-    /// This table's partitions whose own names match a configured pattern. If such a partition is
-    /// detached, it becomes an outbox table of its own, and this list tells which of its rows
-    /// were already processed through the parent. That requires proof that it was attached
-    /// during each read. Only polling checks this, so the list is cleared when another kind of
-    /// read advances `progress`.
+    /// This table's partitions whose own names match a configured pattern. A detached one becomes
+    /// an outbox table of its own, and this list says which of its rows are already processed. Only
+    /// polling checks that a partition stayed attached during a read, so any other read that
+    /// advances `progress` clears the list.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub partitions: Partitions,
     /// If this table is a detached partition, the OID and name of its former parent.
@@ -127,9 +126,9 @@ pub struct TableEntry {
     /// processed, not `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<StatusColumn>,
-    /// A transaction ID that says how far polling by the status column has caught up with the
-    /// table's migrations. [`State::caught_up_xid`](super::State::caught_up_xid) returns it while
-    /// `mark` is set. It is `None` if an earlier release wrote the entry.
+    /// While `mark` is set, this transaction ID is older than the commits of all unread rows.
+    /// [`State::caught_up_xid`](super::State::caught_up_xid) returns it to tell which migrations
+    /// can still affect such rows. It is `None` if an earlier release wrote the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub caught_up_xid: Option<u64>,
     /// When a relay switches to polling by the status column, it marks the rows that it has
@@ -157,7 +156,7 @@ pub struct TableEntry {
     /// The table's receipt horizon, or `None` while none of its rows needs a receipt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub horizon: Option<TableHorizon>,
-    /// The rows that need no receipt because theirs was lost.
+    /// The rows that the audit ignores, because their receipts were lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exemptions: Vec<Exemption>,
     /// The names that the columns have had, and which of them the configuration means. It is empty
@@ -369,8 +368,8 @@ fn deserialize_pin<'de, D: serde::Deserializer<'de>>(
     Ok(pin)
 }
 
-/// Stores a column history as if it were not shared. Entries share it with the catalog, because the
-/// registry is copied often.
+/// Serializes a column history without its `Arc`, which only makes the frequent copies of the
+/// registry cheap.
 mod shared_history {
     use super::{Arc, ColumnHistory, Deserialize, Serialize};
 

@@ -27,8 +27,8 @@ pub(super) struct Fixture {
     pub(super) postgres: PrivatePostgres,
 }
 
-/// Runs `scenario` with a new fixture, on the PostgreSQL versions that its `name` selects.
-/// Asserts that it succeeds without a `fault`, and fails with one.
+/// Runs `scenario` with a new fixture, and asserts that it succeeds without a `fault`, and fails
+/// with one. [`versions_of`] chooses the PostgreSQL versions from a hash of `name`.
 pub(super) async fn run(
     name: &str,
     fault: Option<&'static str>,
@@ -77,8 +77,7 @@ impl Fixture {
         self.set_source_option("tables", json!([table]));
     }
 
-    /// Replaces the `xid` column with the status column `processed_at`, and selects polling, which
-    /// is `mode: table`.
+    /// Replaces the `xid` column with the status column `processed_at`, and selects polling.
     pub(super) async fn poll_by_status_column(&mut self) {
         self.run_sql("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
         self.set_source_option("mode", "table");

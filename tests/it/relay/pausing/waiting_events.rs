@@ -1,6 +1,6 @@
 //! Tests polling, resends, scheduled events, `pgoutbox wait` and the WAL budget during a pause.
-//! While every sink is paused, the events stay in the source, within the WAL budget. Once
-//! `shipping` is resumed, the relay parks the invoices so that it can continue.
+//! While every sink is paused, the events stay in the source, within the WAL budget. If only
+//! `billing` stays paused, the relay parks the invoices so that orders can continue.
 //! `assert_wait_names_pause` checks that `pgoutbox wait` times out, and blames the pause of
 //! `billing`.
 
@@ -25,8 +25,7 @@ async fn polled_rows_are_marked_only_once_they_are_parked(server: Server) {
     let mut relay = fixture.init_and_start().await;
 
     let output = fixture.run("pgoutbox pause");
-    // The command warns that a polling relay loses the rows that are deleted before they are
-    // parked.
+    // A polling relay loses the rows that are deleted before they are parked.
     assert!(output.contains("rows that the application deletes"), "{output}");
     fixture.database.insert("invoice", "a", 1).await;
     relay.wait_status("the event", |it| it["events_received"].as_u64() >= Some(1)).await;
@@ -107,7 +106,7 @@ async fn with_every_sink_paused_the_disk_alert_fires_and_the_wal_budget_parks(se
     fixture.run("pgoutbox pause");
     database.insert("invoice", "a", 1).await;
     database.insert("invoice", "a", 2).await;
-    // For the WAL budget, a pause counts as an outage. Nothing is parked within the budget.
+    // A pause counts as an outage: events are parked only once the WAL budget is exceeded.
     relay.wait_status("the outage", |it| it["wal_budget"]["state"] == "waiting").await;
     assert!(database.parked_numbers("parked").await.is_empty());
 

@@ -1,8 +1,7 @@
 //! Saves the schema and state of a stopped release as SQL, and loads them into another server.
 //!
-//! The sibling module `record` saves these fixtures in `tests/upgrade`, and the module `stored`
-//! loads them to test upgrades without the released binaries. One transaction inserts the whole
-//! seed, so a stored snapshot sees either all of its events or none.
+//! The relay's state contains PostgreSQL snapshots. One transaction inserts the whole seed, so each
+//! snapshot sees either all seeded events or none.
 //!
 //! Server-specific values are stored as placeholders:
 //!

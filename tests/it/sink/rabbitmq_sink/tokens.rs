@@ -26,8 +26,8 @@ const SIGNING_KEY: &[u8] = b"the key that signs the tokens of this test";
 const TOKEN_LIFETIME: Duration = Duration::from_secs(6);
 const EVENTS_PER_BATCH: usize = 5;
 
-/// A starved machine can miss a renewal, but a sink that never renews its token soon exceeds this
-/// number of resets.
+/// A token that expires causes a reset. This limit tolerates a starved machine that misses some
+/// renewals, but not a sink that never renews.
 const MAX_RESETS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,8 +42,6 @@ async fn tokens_expire_under_traffic_without_failing_or_reordering_an_event() {
         program: "cat".to_owned(),
         arguments: vec![Secret::new(printed_file.to_str().unwrap())],
     };
-    // One scenario reads its token from `password_file`. The other gets it from a command, which
-    // prints `printed_file`.
     let file_source = PasswordSource::File(password_file.clone());
     tokio::join!(
         Box::pin(run_scenario(&broker, file_source, &password_file)),
@@ -94,8 +92,8 @@ async fn a_renewal_that_the_authentication_cache_ignores_causes_a_reconnect() {
     issuer.abort();
 }
 
-/// Runs the test in a virtual host of its own, with a `source` that yields the content of
-/// `token_file`.
+/// Checks the sink while its tokens are renewed, after the last one expires, and when a token lacks
+/// a permission. `source` yields the content of `token_file`.
 async fn run_scenario(broker: &PrivateRabbit, source: PasswordSource, token_file: &Path) {
     let rabbit = Rabbit::create_on(broker.node(), "tokens");
     rabbit.create_layout(QueueKind::Classic);
@@ -124,7 +122,7 @@ async fn run_scenario(broker: &PrivateRabbit, source: PasswordSource, token_file
     assert!(driver.returned.is_empty(), "{:?}", driver.returned);
     assert_delivered_in_order(&rabbit, driver.settled_count()).await;
 
-    // The token really lacks the permission to publish to `amq.topic`. The sink reports that, and
+    // The token is valid, but does not allow publishing to `amq.topic`. The sink reports that, and
     // retries without reconnecting.
     let reconnects = driver.metrics.reconnects.get();
     driver.push([event("amq.topic", "order", "forbidden", /* ordering key */ None, "")]);

@@ -15,9 +15,9 @@ fn kill_count() -> usize {
     small_unless_soak(8, 20)
 }
 
-/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats
-/// the unsettled events, and also those that were settled but not yet confirmed. This size is
-/// therefore well above what the workload writes between two status updates.
+/// The relay's window, and the test's bound on duplicates. A crash also repeats settled events that
+/// were not yet confirmed. To allow for those, the window far exceeds what the workload writes
+/// between two status updates.
 const WINDOW_EVENTS: usize = 1000;
 
 /// The events go to a classic queue, a quorum queue and a stream. Duplicates must be identical to
@@ -25,8 +25,7 @@ const WINDOW_EVENTS: usize = 1000;
 /// be in its queue.
 async fn crashes_lose_and_reorder_nothing_over_rabbitmq(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, /* name hint */ "a03");
-    // Create one queue for each of the workload's three aggregate types, each of a different kind.
-    // `layout_queues` returns their names.
+    // Each of the workload's three aggregate types gets a different kind of queue.
     rabbit.create_mixed_layout();
     let database = Database::create(version.postgres(), /* name hint */ "a03").await;
     database.create_outbox().await;
@@ -76,8 +75,8 @@ fn count_redelivered(messages: &[Message], from: usize) -> usize {
     messages[from..].iter().filter(|message| earlier.contains(&message.id())).count()
 }
 
-/// Reads until every confirmed event has been seen. No relay may be running, so that an event that
-/// was confirmed before its delivery makes the read time out.
+/// Reads until every confirmed event has been seen. Stop the relay first, because a running one
+/// could hide a premature confirmation by delivering the event late.
 async fn assert_confirmed_events_delivered(database: &Database, reader: &mut RabbitReader) {
     let confirmed = database.confirmed().await.unwrap();
     let ends = database.event_end_lsns().await;
