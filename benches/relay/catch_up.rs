@@ -1,5 +1,5 @@
-//! Measures a catch-up: the delivery of the events that an outage has parked because the slot
-//! exceeded its WAL budget.
+//! Measures a catch-up: the delivery of parked events after an outage. The relay has parked them
+//! because the slot exceeded its WAL budget.
 //!
 //! Each result, such as `catch-up/rabbitmq/100keys`, is the rate of a catch-up. Its reference is
 //! the rate at which the relay delivers the same backlog from the WAL, with `wal_budget: off`. Both
@@ -217,7 +217,6 @@ async fn wait_until_parked(fixture: &OutageFixture, relay: &Relay, workload: Wor
             let events = 0;
             fixture.write(events, workload.keys, UNRELATED_WAL_BYTES_PER_TRANSACTION).await;
         }
-        // The wait continues for as long as this number keeps changing.
         Err(parked_events)
     })
     .await;
@@ -232,9 +231,9 @@ async fn assert_nothing_is_parked(fixture: &OutageFixture) {
 
 /// Returns the events per second from the first delivery until the relay has caught up.
 ///
-/// The relay's metric does not tell the backlog from live events. So the live traffic stops once as
-/// many events are delivered as the backlog has, and the time runs until all events of both kinds
-/// are delivered. The rate counts both kinds.
+/// The rate counts both the backlog and the live events, because the relay's metric cannot tell
+/// them apart. The live traffic stops when that metric reaches the backlog's size. The clock stops
+/// when all events are delivered.
 async fn measure_delivery(
     fixture: &OutageFixture,
     relay: &Relay,

@@ -86,7 +86,7 @@ pub async fn check(
             .as_ref()
             .is_some_and(|it| slot_incompatibility(name, it, &settings.dbname).is_none())
     {
-        // The obstacle is the reason, if any, why an automatic recovery would be unsafe.
+        // The obstacle says why an automatic recovery would be unsafe.
         let obstacle = recovery::obstacle(session, settings, view).await?;
         let lost = Finding::from_failure_with_leading_subject(lost);
         *recovers_slot = obstacle.is_none();
@@ -157,7 +157,7 @@ pub async fn decide_start(
     Ok((decision, start_failure))
 }
 
-/// Converts a gap into a finding, which is a warning only if an operator must act.
+/// Converts a gap into a finding: a warning if an operator must act, and otherwise `ok`.
 pub fn gap_finding(slot: &str, gap: TableGap) -> Finding {
     let TableGap { table, rows, reason, fix, failure } = gap;
     // If a column hold keeps the backfill waiting, the finding records which column it concerns.

@@ -44,9 +44,9 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
         };
 
         for table in catalog.tables.values() {
-            // A table without a usable shard key is an error if the configuration lists it by name.
-            // If it only matches a pattern, an existing shard still starts. A new shard
-            // fails in that case too, because its publication needs a row filter for the table.
+            // A table without a usable shard key is an error, with one exception: an existing shard
+            // still starts if the table only matches a pattern. A new shard cannot, because its
+            // publication needs a row filter for the table.
             let is_new_shard = members.get(source.sharding.own_shard).is_none();
             if (table.is_named || is_new_shard)
                 && let Some(Err(failure)) = &table.shard_key

@@ -221,14 +221,13 @@ mod tests {
             .update_suspects(&mut suspects, |_| false);
         let remaining = |suspects: &Suspects| Vec::from_iter(suspects.keys().map(|id| id.0));
 
-        // A culprit is no longer a suspect.
         let culprits = vec![failed(1, 0, Code::InvalidRecord)];
         Diagnosis { culprits, ..Diagnosis::default() }.update_suspects(&mut suspects, |_| false);
         assert_eq!(remaining(&suspects), [2, 3, 4]);
 
         // Event 9 of the same lane is acknowledged. Event 2 was therefore not sent again, but waits
-        // behind the rejected event 1, and is no longer a suspect. Event 3 is then cleared
-        // by its own acknowledgement.
+        // outside the lane behind the rejected event 1, and is no longer a suspect. Event 3 is then
+        // cleared by its own acknowledgement.
         clear_suspects_up_to(&mut suspects, DeliveryId(9), lane((0, 0)));
         assert_eq!(remaining(&suspects), [3, 4], "the second has left its lane with the first");
         clear_suspects_up_to(&mut suspects, DeliveryId(3), lane((0, 1)));

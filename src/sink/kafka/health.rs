@@ -133,7 +133,7 @@ pub(super) struct ProducerHealth {
     isolation: Option<Isolation>,
     /// The activity of each broker, by its ID.
     brokers: BTreeMap<i32, BrokerActivity>,
-    /// The reason for the pending request to replace the producers, if there is one.
+    /// The reason for the pending request to replace the producers.
     replacement: Option<Replacement>,
     /// How many failures that no event or topic explains have occurred without an acknowledgement
     /// in between.
@@ -273,9 +273,10 @@ impl ProducerHealth {
         was_unreachable
     }
 
-    /// Whether recent acknowledgements or throttling show that the cluster is reachable, although a
-    /// lookup timed out after `timeout`. The lookup may have waited behind deliveries, or have
-    /// reached the one broker that hangs. Throttling counts only if the lookup shared the
+    /// Whether the cluster is reachable, although a lookup timed out after `timeout`.
+    ///
+    /// A recent acknowledgement shows that: the lookup may have waited behind deliveries, or have
+    /// reached the one broker that hangs. So does throttling, but it delays only a lookup on the
     /// producer's connection (`used_producer`).
     pub(super) fn explains_lookup_timeout(
         &self,
@@ -354,8 +355,8 @@ impl ProducerHealth {
     }
 
     /// Records how many `suspects` remain, and whether any of their partitions has an event in
-    /// flight. Returns whether isolation is over: every suspect has an outcome or was parked, or
-    /// their number has stopped changing.
+    /// flight. Returns whether isolation is over, because no suspect remains, or
+    /// [`SUSPECT_TIMEOUT`] or [`ISOLATION_TIMEOUT`] has passed.
     pub(super) fn on_suspects(
         &mut self,
         suspects: usize,

@@ -126,9 +126,9 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(signalled)
 }
 
-/// Toggles whether the relay has standby instances. If they are turned on, the walk starts them
-/// after this action. Otherwise the older instance of each shard is dropped here, which kills it.
-/// Returns false if there was no such instance to kill.
+/// Turns the relay's standby instances on or off. The walk starts new ones after this action.
+/// Turning them off kills the older of each shard's two instances, and returns false if no shard
+/// had two.
 pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let relay = &mut walk.relays[relay];
     relay.has_standby = !relay.has_standby;

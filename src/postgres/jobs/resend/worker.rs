@@ -135,7 +135,6 @@ impl ResendWorker {
         }
     }
 
-    /// Carries out one step, and gives its result to the machine.
     async fn execute(&mut self, step: ResendStep) -> Result<(), Failure> {
         let Self { machine, session, config, router, holder, set, tables, orders, .. } = self;
         let table = |oid: u32| {
@@ -184,9 +183,9 @@ impl ResendWorker {
             }
             ResendStep::ListRows { oid, keys, mut xids, awaits_backlog } => {
                 let session = session.get().await?;
-                // The listing must not miss a commit that waits for a synchronous standby, so it
-                // waits for the recently streamed transactions (`xids`) and for the table's current
-                // writers.
+                // Wait until the recently streamed transactions (`xids`) and the table's current
+                // writers are visible. The listing would otherwise miss a commit that a synchronous
+                // standby has not confirmed yet.
                 xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
                 let (rows, has_all_rows) = table(oid)?.list_rows(session, &keys).await?;
@@ -252,7 +251,7 @@ impl ResendWorker {
     }
 }
 
-/// Adds the start and the end of `job` to the activity log. `last_saved` is the previous save.
+/// Adds a line to the activity log if `job` has started or ended since `last_saved`.
 fn log_progress(journal: &Journal, last_saved: Option<&ResendJob>, job: &ResendJob) {
     let before = last_saved.filter(|before| before.asked_at == job.asked_at);
     if before.is_none() {

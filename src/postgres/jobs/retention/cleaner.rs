@@ -305,8 +305,8 @@ impl CleanerTask {
                 HoldReason::OpenTransaction => "an older transaction is open",
                 _ => "they are not known to be processed",
             };
-            // `overdue` omits the rows that a resend or a framework needs, so it can be 0 although
-            // rows are kept. Log `first.rows` instead if that is larger.
+            // Log the larger count, because `overdue` omits the rows that are kept for a resend or
+            // a framework, and so can be 0.
             let rows = first.rows.max(*overdue);
             warn!(%table, rows, by, fix, "keeping expired rows: {why}");
         }

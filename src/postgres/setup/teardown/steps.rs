@@ -92,9 +92,9 @@ pub async fn execute(
         }
     }
 
-    // Deleting receipts can take long, so its SQL raises the statement timeout to `REMOVAL_LIMITS`.
-    // The other statements keep the SQL session's timeouts (`Limits::INHERITED`). `followed_by`
-    // extends the client's own deadline, so that it allows for both.
+    // The SQL that deletes receipts raises the statement timeout to `REMOVAL_LIMITS`, because it
+    // can take long. The other statements keep the SQL session's timeouts (`Limits::INHERITED`).
+    // `followed_by` extends the client's own deadline, so that it allows for both.
     let removes_receipts =
         steps.iter().any(|step| matches!(step, DropStep::Drop(_, sql) if schema::is_removal(sql)));
     let limits = if removes_receipts {
@@ -150,12 +150,10 @@ pub async fn plan_steps(
             target.add_row_deletion_steps(session, &target_names, &mut steps).await?;
     }
 
-    // Find out whether the receipt tables exist. `ReceiptAccess::read` takes a role, for which
-    // `None` means the connected one.
     let current_role = None;
     let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
-    // All targets share their receipts and the schema, so the first target plans those steps for
-    // all of them.
+    // All targets share their receipts and the schema `pgoutbox`, so the first target plans those
+    // steps for all of them.
     if has_receipts && let Some(first) = targets.first() {
         steps.extend(first.receipts_step(session, &target_names).await?);
     }

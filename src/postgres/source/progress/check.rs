@@ -82,8 +82,8 @@ pub(super) struct Check {
     idle_position: Lsn,
     /// How often the reader had reconnected to change the pgoutput protocol.
     reconnects: u32,
-    /// The position before which all events are settled. It becomes `None` on a coverage gap,
-    /// which stops all progress.
+    /// The position before which all events are settled. It becomes `None` if the publication does
+    /// not cover the tables, which stops all progress.
     pub(super) settled: Option<Lsn>,
     /// How many transactions with events the reader had read.
     pub(super) transactions: u64,
@@ -98,8 +98,7 @@ impl Tracker {
         let mut stages =
             if self.permit.has_state { STAGES.to_vec() } else { STATELESS_STAGES.to_vec() };
         if sabotage::active(Fault::StatisticsAfterSnapshot) {
-            // This sabotage swaps `Statistics` and `Snapshot`, so that the counters can include
-            // writes that the snapshot does not see.
+            // Let the counters include writes that the snapshot does not see.
             stages.swap(0, 1);
         }
         stages.reverse();
@@ -123,7 +122,7 @@ impl Tracker {
         self.advance(now, effects);
     }
 
-    /// Runs stages until one needs a query, and completes the check after the last stage.
+    /// Runs stages until one needs a query, or the check is complete.
     fn advance(&mut self, now: Instant, effects: &mut Effects) {
         let Some(mut check) = self.check.take() else { return };
         while let Some(stage) = check.stages.pop() {
@@ -142,9 +141,8 @@ impl Tracker {
         self.schedule.on_check_completed(now);
 
         match self.closing {
-            // `closing` is set during a clean stop. The stop is complete if this check was its
-            // verification, and has stored no later position. Otherwise the WAL may have grown, so
-            // its end is read.
+            // This was the last check of a clean stop, unless it has stored a new position. That
+            // write would have extended the WAL, whose end must then be read again.
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
                 effects.final_position = Some(end);
             }
@@ -153,7 +151,6 @@ impl Tracker {
         }
     }
 
-    /// Runs one stage, and returns its query if it needs one.
     fn run_stage(&mut self, now: Instant, stage: Stage, check: &mut Check) -> Option<Query> {
         match stage {
             Stage::EarlyCoverage => Some(Query::Coverage),
@@ -167,10 +164,10 @@ impl Tracker {
                 let has_activity = self
                     .own_transactions
                     .has_other_activity_between(&self.catalog_snapshot, snapshot);
-                // The catalog's signature, by which changes are detected, misses a grant through a
-                // role membership, and also a renamed column if tables match a pattern. Those
-                // changes show only once the cached catalog has expired, and the server may be idle
-                // by then.
+                // While a backfill waits for a catalog change, ask even if the server is idle. The
+                // catalog's signature misses a grant through a role membership, and a renamed
+                // column if tables match a pattern. Those changes show only later, when the catalog
+                // is reread because of its age (`Catalog::is_stale`).
                 (has_activity || self.pinned.awaits_catalog_change()).then(|| Query::Catalog {
                     current: Arc::clone(&self.catalog),
                     known: self.state.table_oids(),
@@ -178,8 +175,8 @@ impl Tracker {
             }
             Stage::Gate => {
                 check.has_read_catalog = true;
-                // The reader may discard large transactions without events only while the tables
-                // and the publication stay unchanged.
+                // The reader may discard large transactions without events only in a stable period
+                // (`StableCatalog`), while the tables and the publication stay unchanged.
                 self.end_stable_period_if_changed(check.began);
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
@@ -201,11 +198,10 @@ impl Tracker {
             Stage::Barrier => check.has_written.then_some(Query::WalEnd),
             Stage::Replan => {
                 self.has_new_catalog = false;
-                // Forget the pending snapshot if it is now stored or a coverage gap has made it
-                // useless.
+                // Forget the pending snapshot if it is now stored, or is useless because the
+                // publication does not cover the tables.
                 self.checkpoints.release_pending(check.settled);
                 if let Some(settled) = check.settled {
-                    // Forget the overlap once the stream is settled past its end.
                     self.permit.overlap.take_if(|overlap| overlap.until <= settled);
                 }
                 self.plan_backfills(check)
@@ -238,8 +234,7 @@ impl Tracker {
             Response::Catalog(Some(catalog)) => {
                 if catalog.signature != self.catalog.signature {
                     // The change may have rewritten a table. That gives every row a new `xmin`, so
-                    // a new snapshot must be stored, although the write
-                    // counters have not moved.
+                    // a new snapshot must be stored, although the write counters have not moved.
                     self.checkpoints.note_possible_rewrite();
                 }
                 if catalog.has_changed_columns_since(&self.catalog) {
@@ -313,8 +308,8 @@ impl Tracker {
         // was interrupted. Either write precedes this snapshot, so the snapshot's WAL
         // position is a safe barrier.
         self.lower_barrier(snapshot.wal_end);
-        // A settled position before the barrier cannot be confirmed until it is stored, so it
-        // justifies a write of its own.
+        // Write even if only the position is new, because a position before `Permit::barrier`
+        // cannot be confirmed until it is stored.
         let must_store = settled.is_some_and(|position| {
             self.permit.stored < position && position < self.permit.barrier
         });
@@ -362,9 +357,10 @@ impl Tracker {
     /// Lowers the barrier to `position`, which is known to follow the last write of the tables or
     /// pins.
     ///
-    /// A drain never lowers the barrier, so it stores every position before confirming it. Other
-    /// sessions confirm a parked event once the stream has passed the write that parked it. A
-    /// drain cannot rely on that, because it stops reading at a fixed position.
+    /// A drain never lowers the barrier, so it stores every position before confirming it. That
+    /// protects its parked events in a failover, because the position is written after them. Other
+    /// sessions wait until the stream has passed the write that parked an event, but a drain stops
+    /// reading at a fixed position.
     fn lower_barrier(&mut self, position: Lsn) {
         if self.config.drain.is_none() {
             self.permit.barrier = self.permit.barrier.min(position);
@@ -396,7 +392,6 @@ impl Tracker {
     }
 }
 
-/// Logs a coverage gap when it appears, changes or ends.
 fn log_gap(before: Option<&Failure>, now: Option<&Failure>) {
     match now {
         Some(failure) if before.is_none_or(|before| before.to_string() != failure.to_string()) => {

@@ -108,7 +108,7 @@ fn pausing_every_sink_silences_delays_but_not_wal_or_halts() {
     assert_eq!(read_at(961, &relay).rule_value(M::SecondsSinceConfirm), Some(961.0));
 }
 
-/// `IndefinitePauseSeconds` reveals a pause that an operator has forgotten to end.
+/// An operator may forget to end a pause, which `IndefinitePauseSeconds` reveals.
 #[test]
 fn only_a_pause_without_an_expiry_can_be_forgotten() {
     let mut readings = readings_of(&relay_with_paused_sink());
