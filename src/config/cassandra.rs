@@ -1,7 +1,6 @@
 //! Parses `source.cassandra`, the settings of the Cassandra backend.
 //!
-//! ARCHITECTURE.md defines the backend's terms. The *lock table* is where a group keeps its
-//! offsets.
+//! The *lock table* is where a group keeps its offsets.
 
 use std::time::Duration;
 
@@ -80,8 +79,8 @@ pub struct CassandraConfig {
     pub buckets: Buckets,
     /// How old a row must be before the relay reads it.
     pub delay: Duration,
-    /// The time from the first read of a period to each of its sweeps, in ascending order. There
-    /// is at least one.
+    /// How long after first reading a range of offsets the relay sweeps it, with one delay for each
+    /// sweep. The list is sorted, and never empty.
     pub sweeps: Vec<Duration>,
     pub consistency: ReadConsistency,
     /// The maximum number of rows in one page of a query.

@@ -97,9 +97,8 @@ impl SessionReceipts {
             Source::Tables => None,
         };
         let now = receipts::current_receipt_horizon(session).await?;
-        // `now` is a horizon that all rows committed so far precede. It takes effect if rows did
-        // not need receipts before. After a failover, this call also exempts the
-        // unprocessed rows from the audit.
+        // If no row has needed a receipt so far, the rows from `now` on need one. After a
+        // failover, this call also exempts the rows whose receipts may be lost.
         state.expect_receipts(now, timeline, catalog);
 
         let new_horizon = state.registry.receipts.map(|period| period.horizon);

@@ -114,8 +114,8 @@ pub struct SlotReport {
     /// The forecast time until the slot may be lost, because `safe_wal_size` is used up or the
     /// idle timeout expires. `None` if the slot approaches neither limit.
     pub seconds_to_exhaustion: Option<f64>,
-    /// Why the relay cannot keep its slot from the idle timeout, if that is the limit that
-    /// `seconds_to_exhaustion` forecasts.
+    /// Why the relay has failed to reset the slot's idle timer. It is set only if
+    /// `seconds_to_exhaustion` counts down to the idle timeout.
     #[serde(skip)]
     pub idle_timeout_cause: Option<String>,
     /// The free space on the WAL's volume. It requires `monitor.wal_volume_size` or
@@ -201,8 +201,7 @@ impl SlotReport {
         let SlotStatistics { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
         let mut danger =
             Danger::from_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())?;
-        // The remedy is the danger's fix. The operator need not run `pgoutbox recover` if the relay
-        // replaces a lost slot itself.
+        // The operator need not run `pgoutbox recover` if the relay replaces a lost slot itself.
         if self.recovers_lost_slot && danger.remedy == Remedy::Recover {
             danger.remedy = Remedy::Text(
                 "none, unless the relay halts: `on_slot_lost: recover` replaces the slot",
@@ -211,8 +210,7 @@ impl SlotReport {
         Some(danger)
     }
 
-    /// Returns a danger if the slot may retain unlimited WAL, so that a stopped relay would fill
-    /// the disk.
+    /// Without a limit on the slot's WAL, a stopped relay would fill the disk.
     fn unlimited_wal_danger(&self) -> Option<Danger> {
         if self.max_slot_wal_keep_size.is_some() {
             return None;

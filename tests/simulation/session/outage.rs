@@ -46,11 +46,9 @@ impl Session<'_, '_> {
                 conditions.is_unavailable[*topic] = true;
             }
         });
-        // Let the core process what the sinks report about these faults.
         self.take_reports()?;
 
-        // Each event is given by its key, topic and kind. Four rounds outlast the 30 s for which
-        // the relay holds an event before it would park it.
+        // Four rounds outlast the 30 s for which the relay holds an event before it would park it.
         self.world
             .wal
             .uncommitted
@@ -73,8 +71,8 @@ impl Session<'_, '_> {
         Ok(true)
     }
 
-    /// Continues [`Self::run_outage`] with unrelated WAL that exceeds the WAL budget. The relay
-    /// must then park the events and confirm them, unless its policy is to halt, its store is
+    /// Calls [`Self::run_outage`], and then writes unrelated WAL that exceeds the WAL budget. The
+    /// relay must then park the events and confirm them, unless its policy is to halt, its store is
     /// too small, or a lookahead is probing the destinations behind a full window. A lookahead
     /// discards the events that it reads, so this session cannot confirm them.
     pub(super) fn run_long_outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked {
@@ -85,9 +83,9 @@ impl Session<'_, '_> {
         // Parking writes WAL itself, so the relay allows it only a tenth of the WAL that was
         // written during the outage.
         //
-        // - After `WAL_BUDGET` bytes of WAL, that allowance covers one event. The earlier events of
-        //   its key must be parked with it to keep their order, so at most the events of one key
-        //   are parked.
+        // - The simulated `WAL_BUDGET` is so small that a tenth of it covers just one event. The
+        //   earlier events of its key must be parked with it to keep their order, so at most the
+        //   events of one key are parked.
         // - After a hundred times as much WAL, the allowance covers all events.
         let events_per_key = usize::from(events.div_ceil(KEY_COUNT));
         for (wal_bytes, max_parked) in
@@ -134,9 +132,8 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether the relay has no work left and no fault is active. That includes that no
-    /// other process has taken over, that the stream has read every event, and that no backfill
-    /// (`table_read`) is running.
+    /// Returns whether the relay has no work left, no other process has taken over, and no fault is
+    /// active.
     pub(super) fn is_idle_and_healthy(&self) -> bool {
         let world = &*self.world;
         self.unfinished_work().is_none()
@@ -146,7 +143,6 @@ impl Session<'_, '_> {
             && !self.core.is_looking_ahead()
             && self.store_worker.answers.is_empty()
             && self.stream.events.end == world.wal.events.len()
-            // These are the simulated sinks' clients for the two brokers.
             && self.clients.iter().all(|client| client.0.lock().is_idle())
             && world.wal.uncommitted.is_empty()
             && world.wal.table_read.is_none()

@@ -140,8 +140,8 @@ pub async fn are_stored(
     Ok(events.iter().map(is_stored).collect())
 }
 
-/// Returns a query for the IDs of the stored events that meet `condition`, as PostgreSQL prints the
-/// ID column of `table`.
+/// Returns a query for the IDs of the stored events that meet `condition`. Each ID has PostgreSQL's
+/// text format for `table`'s ID column.
 ///
 /// The query takes the ID from `column_values` if it can, and otherwise from the column `id`. The
 /// latter has the ID as the relay formats it, which differs from PostgreSQL's text for types such

@@ -100,15 +100,14 @@ impl Model {
         self.columns.get_mut(&number).unwrap().name = new.to_owned();
     }
 
-    /// Drops a column, and adds another one for its field.
     fn replace(&mut self, old: &str, new: &str) {
         let value = self.columns[&self.number_of(old)].value;
         self.drop_column(old);
         self.add(new, value);
     }
 
-    /// Swaps the names of two columns. The application keeps writing each field under the same
-    /// name.
+    /// Swaps the names of two columns. The application's inserts do not change, so the two fields
+    /// change columns too.
     fn swap(&mut self, first: &str, second: &str) {
         self.log.push(format!("swap {first} and {second}"));
         let [first, second] = [first, second].map(|name| self.number_of(name));
@@ -175,7 +174,6 @@ impl Model {
         self.former_columns = setting.to_owned();
     }
 
-    /// Lets the relay describe the table and store its history.
     fn observe(&mut self) -> ColumnResolver {
         self.log.push("observe".to_owned());
         self.next_xid += 1;
@@ -344,7 +342,8 @@ fn a_dropped_header_column_holds_new_rows_until_null_is_accepted() {
 #[test]
 fn each_swap_of_two_names_needs_its_own_decision() {
     let mut model = Model::new();
-    // The fix for the first swap adds two entries, and the fix for the second removes them.
+    // Entries such as `tenant: tenant` say that the column now called `tenant` replaces the one
+    // that had this name. Only a changed entry is a new decision, so the second fix removes them.
     for setting in ["former_columns: {order_id: order_id, tenant: tenant}", "former_columns: {}"] {
         let old_row = model.write_row();
         model.swap("order_id", "tenant");
@@ -428,12 +427,13 @@ fn a_replaced_id_warns_until_the_old_column_is_dropped() {
     assert!(model.observe().outdated_names().is_empty());
 }
 
+/// The new key column has a value in every row, so no row is held. The warning lasts until the
+/// operator applies its fix.
 #[test]
 fn a_filled_replacement_warns_until_it_is_confirmed() {
     let mut model = Model::new();
     model.rename("order_id", "old_order_id");
     model.add("order_id", "order_id");
-    // Every row has a value in the new column, so the relay chooses it without holding any row.
     model.always_written.push(model.last_number);
     assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
 
@@ -442,11 +442,11 @@ fn a_filled_replacement_warns_until_it_is_confirmed() {
     assert!(model.observe().outdated_names().is_empty());
 }
 
+/// The placeholder is the default `none`, which `ADD COLUMN` has given to the older rows.
 #[test]
 fn a_placeholder_in_a_new_key_column_is_compared_with_the_old_column() {
     let mut model = Model::new();
     model.add("job_id", "order_id");
-    // The placeholder is `none`, which the new column's default has given to the older rows.
     model.fast_defaults.insert(model.last_number, "none".to_owned());
     model.configured_names[1] = "job_id".to_owned();
     // A row passes if both columns agree, and waits if only the old column has its key.
@@ -516,6 +516,7 @@ fn a_dropped_optional_column_holds_nothing_and_can_still_get_a_successor() {
     assert_eq!(*shape.role(Role::EventType), successor);
 }
 
+/// A row whose key column contains a former default must wait, because its real key may be lost.
 #[test]
 fn a_default_that_was_set_and_dropped_again_is_no_key() {
     let mut model = Model::new();
@@ -530,8 +531,8 @@ fn a_default_that_was_set_and_dropped_again_is_no_key() {
     assert!(model.fix_for_old_row(&[("job_id", "unset")]).is_some());
 }
 
-/// While the old column exists, a row may still have its key there, so the hash of the new column
-/// could select the wrong shard.
+/// The relay refuses to shard by a new key column while the old column exists. A row may still have
+/// its key there, and would then go to the wrong shard.
 #[test]
 fn a_new_key_column_selects_no_shard_beside_the_old_one() {
     let mut model = Model::new();

@@ -1,9 +1,11 @@
 //! Tests how the topic monitor reacts to missing topics, stalled partitions and cluster outages.
 //!
-//! [`MonitorFixture`] simulates a cluster with one topic, and its `take_reports` explains the
-//! labels of the reports. `send` and `acknowledge` take a partition number. `with_partitions`
-//! starts before the first lookup, and `with_open_partitions` after it. The fixture's `leaders` has
-//! the broker ID of each partition's leader.
+//! [`MonitorFixture`] simulates a cluster with one topic. `send` and `acknowledge` take a partition
+//! number. `with_partitions` starts before the first lookup, and `with_open_partitions` after it.
+//! The fixture's `leaders` has the broker ID of each partition's leader.
+//!
+//! [`MonitorFixture::take_reports`] labels the reports: `announced` is for the whole topic, and
+//! `relane` for one lane.
 //!
 //! The error code `NO_PROGRESS` means a stall that the metadata does not explain, and `_TIMED_OUT`
 //! that no broker answers lookups.

@@ -58,9 +58,9 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     assert_eq!(outcome.redeliveries, 0.0, "{:?}", outcome.producer_replacements);
 }
 
-/// A batch can time out just before the leader removes the replica, while the batch behind it
-/// succeeds. librdkafka then reports the first without an offset. That proves no delivery, so the
-/// relay must replace its producer and send again. No other reason is acceptable.
+/// A batch can time out just before the hanging replica leaves the in-sync replicas, while the next
+/// batch succeeds. librdkafka then reports the first batch without an offset, so its delivery is
+/// uncertain. Only in this case may the relay replace its producer, and it must then send again.
 async fn a_hanging_replica_repeats_pipelined_events_only_if_they_lack_an_offset(server: Server) {
     let outcome = deliver_while_a_replica_hangs(server, EXPIRY_WITH_PIPELINING).await;
     for log_line in &outcome.producer_replacements {
@@ -71,7 +71,6 @@ async fn a_hanging_replica_repeats_pipelined_events_only_if_they_lack_an_offset(
     }
 }
 
-/// How the relay has reacted to a hanging replica.
 struct HangOutcome {
     redeliveries: f64,
     /// The log line of each replacement, which gives its reason.

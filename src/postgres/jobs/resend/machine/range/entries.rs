@@ -52,9 +52,9 @@ impl JobRange {
         self.set_cursor(JobCursor::After { key: replay.number() });
     }
 
-    /// Handles a cursor within a key whose remaining rows were deleted: records the key as
-    /// incomplete, and moves past it. `next_key` is the first key that still has rows after the
-    /// cursor, so the rows were deleted if that is not the cursor's key.
+    /// Records the cursor's key as incomplete and moves past it, if its remaining rows were
+    /// deleted. `next_key` is the key of the first row after the cursor. If it differs from the
+    /// cursor's key, those rows are gone.
     pub fn pass_key_if_deleted(&mut self, next_key: Option<i64>, list: &mut IncompleteList) {
         if self.job.only {
             return;
