@@ -136,8 +136,7 @@ impl RecoverArgs {
             }
             None => String::new(),
         };
-        // `skipped` describes the unprocessed rows that the recovery records as processed without
-        // sending them.
+        // `skipped` describes the rows that the recovery records as processed without sending them.
         if let Some(notice) = &plan.skipped {
             return Some(format!(
                 "relay `{relay}` will not send {}{pending_clause}",
@@ -235,8 +234,8 @@ impl RecoverArgs {
             return print_steps(&lines);
         }
         lines.push(match recover::apply(plan).await? {
-            // This request does not cover the rows that are written between now and the creation of
-            // the publication.
+            // The command must be repeated, because this request misses the rows that are written
+            // from now until the publication exists.
             _ if lacks_publication => {
                 ("next", format!("run `{INIT} --url ADMIN`, and then repeat this command"))
             }

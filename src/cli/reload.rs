@@ -34,7 +34,6 @@ use crate::service::status::{
     ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus, StatusSnapshot,
 };
 
-/// How often to ask the relay for the outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
@@ -67,8 +66,8 @@ pub(super) struct ReloadArgs {
     timeout: Duration,
 }
 
-/// Identifies the relay's first reload attempt that reads the file after this command's request. A
-/// later attempt may replace it.
+/// Identifies the relay's first reload attempt that reads the file after this command's request. If
+/// the status already shows a later attempt, the command uses that one's outcome.
 #[derive(Clone, Copy)]
 enum AwaitedAttempt {
     Number(u64),
@@ -77,7 +76,6 @@ enum AwaitedAttempt {
     StartedAfter(Timestamp),
 }
 
-/// The result of one poll.
 enum Progress {
     /// There is no outcome yet. The failure says why, and is reported on a timeout.
     Waiting(Failure),

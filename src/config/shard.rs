@@ -249,7 +249,7 @@ pub(super) fn parse_for_postgres(source: &Fields<'_>) -> Result<Sharding, Config
     if let Some(fields) = fields {
         sharding.column = fields.read("column", Field::non_empty_text)?;
     }
-    // With PostgreSQL, even an index from the file is added to the HTTP port.
+    // The index is added to the HTTP port, whether it comes from the environment or the file.
     sharding.port_offset = sharding.own_shard.index;
     Ok(sharding)
 }
@@ -290,7 +290,6 @@ fn parse_index_and_count(
     let variable = |name| (source.field.context.env)(name).filter(|value| !value.is_empty());
     let invalid = |message| ConfigError::invalid(shard.unwrap_or(source).field.location, message);
 
-    // The count can come from the environment, from the file, or from both if they agree.
     let requirement = format!("must be an integer from 1 to {max_shards}");
     let parse_count =
         |text: &str| text.parse::<u32>().ok().filter(|count| (1..=max_shards).contains(count));

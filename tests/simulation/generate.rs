@@ -61,7 +61,6 @@ const CHOICES: &[Choice] = &[
     // `Deny` and `Unavailable`.
     (3, 0.4, |it| Action::Degrade(it.topic(), it.degradation())),
     (3, 1.0, |it| Action::Allow(it.topic())),
-    // This sets whether the brokers accept poison events.
     (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::AddPartition),
     // The store executes its next job with this outcome, and `Answer` passes its next answer to
@@ -72,12 +71,14 @@ const CHOICES: &[Choice] = &[
     (4, 0.3, |_| Action::Execute(Execution::Uncertain)),
     (8, 0.4, |_| Action::Execute(Execution::Partial)),
     (4, 1.0, |_| Action::Answer),
+    // The store reports that its writes are durable.
     (3, 0.5, |_| Action::ReportDurable),
     // An operator makes the relay reread, retry or skip parked events.
     (2, 0.3, |_| Action::Refresh),
     (2, 0.3, |_| Action::RetryAll),
     (2, 0.3, |it| Action::Retry(it.candidate_index())),
     (2, 0.4, |it| Action::Skip(it.candidate_index())),
+    // A resend starts or advances, and is disturbed. `DeleteRow` deletes an outbox row.
     (10, 0.35, |it| Action::Resend(pick(&mut it.rng, &it.keys))),
     (1, 0.4, |_| Action::CancelResend),
     (1, 0.2, |_| Action::FailResendQuery),
@@ -125,7 +126,6 @@ pub fn history(seed: u64) -> History {
     let weights = WeightedIndex::new(weights).unwrap();
     let length = rng.random_range(40..200);
     let mut generator = Generator {
-        // A key is an aggregate ID. The highest value, `NO_KEY`, stands for NULL.
         keys: (0..rng.random_range(1..=5)).map(|_| rng.random_range(0..=NO_KEY)).collect(),
         topics: (0..rng.random_range(1..=4)).map(|_| rng.random_range(0..TOPIC_COUNT)).collect(),
         // Valid events are four times as likely as each other kind.
@@ -189,9 +189,9 @@ pub fn column_hold_history(seed: u64) -> History {
             *action = Action::Insert(key, topic, Kind::Migrated);
         }
     }
-    // Each `SetFormerColumns` toggles the setting. One change releases the held rows. With three,
-    // the second holds them again, including those that are parked under their own keys by then,
-    // and the third releases them.
+    // Each `SetFormerColumns` toggles the setting, so three changes release the rows, hold them
+    // again and release them. The second hold also affects rows that another fault has parked since
+    // their release.
     let change_count = pick(&mut rng, &[1, 3]);
     for _ in 0..change_count {
         let index = rng.random_range(actions.len() / 3..=actions.len());

@@ -2,8 +2,8 @@
 //! tables. An advisory lock could not do that, because a connection pooler does not preserve SQL
 //! sessions.
 //!
-//! Whether the relay streams or polls, the lease also keeps standby instances waiting between two
-//! sessions of one process.
+//! The active instance also holds the lease between its sessions, even in WAL mode, so that no
+//! standby takes over meanwhile.
 //!
 //! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The
 //! stored state is protected separately, by the epoch. Whoever takes the lease raises the epoch.
@@ -32,7 +32,7 @@ const SEND_MARGIN: Duration = Duration::from_secs(2);
 /// of the shards it replaces.
 const HOLDER_SEPARATOR: &str = "; ";
 
-/// How often the background task checks whether the lease needs renewing.
+/// How often [`LeaseRenewal`] checks whether the lease needs renewing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Describes another process that holds the lease of the relay `name`, as in `pid 7 on web-1`. A

@@ -218,8 +218,8 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     };
     let Some(table) = walk.pick_table(is_candidate) else { return Ok(false) };
 
-    // Give the newest partition a tenant's name. Partitions are numbered from 1, so its number is
-    // their count, `children`.
+    // Give the newest partition a tenant's name. `children` counts the partitions, which are
+    // numbered from 1.
     let name = walk.tables[table].name.clone();
     let child = walk.tables[table].child_name(walk.tables[table].children);
     if !walk.execute_unless_locked(&format!(

@@ -18,8 +18,8 @@ struct Server {
     now: Duration,
     wal_end: u64,
     restart_lsn: u64,
-    /// The slot's `confirmed_flush_lsn`, whose movement tells the forecaster that a client reads
-    /// the slot. With `None`, it assumes so.
+    /// The slot's `confirmed_flush_lsn`. The forecaster assumes that a client reads the slot if
+    /// this moves or is `None`.
     confirmed: Option<u64>,
     limit: u64,
 }

@@ -72,7 +72,7 @@ impl Poller {
 
         // A table's order column, transaction ID column and pin determine which rows a read
         // returns, and in which order. If one of them changes, the cursor of an unfinished read no
-        // longer says which rows are left.
+        // longer says which rows are left. A new session discards it.
         let has_changed = |oid: u32| {
             let read_settings = |state: &State| {
                 state.entry(oid).map(|entry| (entry.order, entry.xid_column, entry.pin.clone()))
@@ -80,7 +80,6 @@ impl Poller {
             read_settings(&observed) != read_settings(&ledger.state)
         };
         if self.tables.unfinished_reads().any(has_changed) {
-            // Request a new session, which does not continue from the invalid cursor.
             self.must_reopen = true;
         }
         let new_backfills: Vec<u32> = catalog
@@ -189,8 +188,8 @@ impl Poller {
         }
 
         let polled = self.tables.entry(table.oid);
-        // A table that only matches a pattern, or a migration of one table, must not stop the
-        // others.
+        // One table must not stop the others if it only matches a pattern, or if a migration has
+        // removed one of its columns.
         let may_halt = table.is_named && failure.error_code() != Some(MISSING_COLUMN_CODE);
         match polled.on_failed_read(&failure, may_halt, Instant::now()) {
             AfterFailedRead::Retry => return Ok(()),
@@ -212,9 +211,9 @@ impl Poller {
             // backfill is needed.
             self.pin(table.oid, Repair::Poll, reason);
         }
-        // With an error in its pin, the table is reported as needing an operator, which a brief
-        // lock does not justify. Backfills and the creation of a slot depend on that error,
-        // however, so it is omitted only during ordinary polling.
+        // A brief lock during ordinary polling is not stored as the pin's error, because the table
+        // would be reported as needing an operator. Otherwise the error is needed: it shows that a
+        // backfill has failed, so that the creation of a slot need not wait for it.
         let is_polled = self.polling.source.mode == SourceMode::Table
             && matches!(self.plan_for(table), TablePlan::Poll);
         if !(is_briefly_locked && is_polled) {
@@ -231,9 +230,8 @@ impl Poller {
                 "raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay",
             )
         } else if table.may_select() {
-            // The role may read the table. But the read also uses SQL conditions from the stored
-            // state, such as a row filter, and those may refer to a column that no
-            // longer exists. This adds a fix if that is the error.
+            // The read uses SQL conditions from the stored state, such as a row filter, which may
+            // refer to a column that no longer exists.
             self.feed.ledger.state.with_undefined_column_fix(table.oid, failure)
         } else {
             failure.fix(table.polling_fix(&self.polling.settings.user))

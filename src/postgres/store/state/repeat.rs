@@ -14,9 +14,10 @@
 //! | `Overlapping` | A key is rewound | `Rewound` |
 //! | `Overlapping`, `Rewound` | A key is rewound by a row from before a publication gap | `MustRepeat` |
 //! | `Rewound` | The slot is lost, replaced or advanced | `MustRepeat` |
-//! | Any | The overlap ends. In `MustRepeat`, the table is pinned again | `Passed`, or the record is removed |
+//! | Any | The overlap ends | `Passed`, or the record is removed |
 //!
-//! The transitions for streamed rows are made in `source::progress`.
+//! If the overlap ends in `MustRepeat`, the table is pinned again. The transitions for streamed
+//! rows are made in `source::progress`.
 //!
 //! Two `Progress` values can be combined: `max` takes the later snapshot, and `min` covers only the
 //! rows that both cover. A pin's field `inherited` has separate progress for the partitions or
@@ -43,10 +44,9 @@ pub struct ClosedGap {
     /// there was no such gap.
     pub closed_by: Option<u64>,
     pub stage: GapStage,
-    /// Whether the backfill began within the overlap of an earlier backfill. If so, even a
-    /// remembered duplicate can rewind its key. The earlier overlap may already have rewound
-    /// that key, and the relay suppresses no further duplicate of a rewound key, because
-    /// the key's newer events must follow the old one.
+    /// Whether the backfill began within the overlap of an earlier one, which may have rewound
+    /// keys. The relay suppresses no duplicate of a rewound key, because its newer events must
+    /// follow the old one. Even a remembered duplicate can then rewind its key.
     pub is_nested: bool,
 }
 
@@ -104,7 +104,6 @@ impl State {
         let closed_by =
             coverage_xids.filter(|xid| now.sees(*xid) && !entry.progress.snapshot.sees(*xid)).max();
 
-        // `overlap_until` is the position at which the overlap of the previous backfill ends.
         let is_nested = self.checkpoint.position < self.checkpoint.overlap_until;
         let gap = match entry.closed_gap.as_deref().filter(|it| it.is_in_overlap()) {
             // A repeat must cover the earlier backfill too, so it keeps that starting point.
@@ -130,8 +129,8 @@ impl State {
         self.edit_entry(table.oid, |entry| entry.closed_gap = Some(gap.into()));
     }
 
-    /// Records that the table's backfill is queued ahead of a parked event, which may be older than
-    /// the backfilled rows.
+    /// Records that a parked event will be delivered after the table's backfilled rows, although it
+    /// may be older.
     ///
     /// That rewinds the event's key, just as if the slot had sent the event after the backfill. If
     /// the slot is lost before it has sent the rest of the key, the backfill must therefore be

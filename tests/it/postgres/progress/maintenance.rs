@@ -140,7 +140,7 @@ async fn a_dropped_child_table_halts_with_a_fix_that_works(mut fixture: Fixture)
         &true,
     )?;
 
-    // Follow the fix: run its SQL statement, and add the child table to the configuration.
+    // Follow the fix: run its SQL, which recreates the child table, and configure that table.
     fixture.run_sql(code_spans(status["fix"].as_str().unwrap()).last().unwrap()).await;
     fixture.set_source_option("tables", json!(["public.outbox", "public.child"]));
     fixture.admin_command(&["init"]);
