@@ -115,7 +115,8 @@ async fn stream_from_temporary_slot(
     let resume_position = None;
     let (wal, changes) =
         Wal::start(subscription, resume_position, window, Arc::new(metrics)).await?;
-    // `tail` neither parks nor backfills, so it holds back no tables.
+    // A relay holds back the tables whose rows it could not compare with its parked events. `tail`
+    // parks nothing, so it has no such tables.
     let held_back_tables = UncomparedTables::default();
     let source = PostgresSource::Wal(wal, held_back_tables);
     Ok(Tail { source, changes, preview_reason: None })

@@ -141,9 +141,8 @@ impl RoutedEvent {
     /// Returns the value's media type, which is the `content-type` header if that is set, and
     /// otherwise follows from `content`.
     ///
-    /// The header's name may have any letter case, but the lowercase one takes precedence. Another
-    /// spelling is also an ordinary header, which can hold anything, so it counts only if its value
-    /// looks like a media type.
+    /// The lowercase name takes precedence. A header with another spelling, such as `Content-Type`,
+    /// can hold anything, so it counts only if its value looks like a media type.
     pub fn content_type(&self) -> &[u8] {
         let mut other_spelling: Option<&[u8]> = None;
         for (name, value) in self.headers.iter() {

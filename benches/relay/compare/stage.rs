@@ -61,6 +61,7 @@ pub(super) struct KafkaSetup {
 
 pub(super) const LOCAL_KAFKA: KafkaSetup =
     KafkaSetup { topic_count: 1, partitions: 6, link: None, is_replicated: false };
+/// A broker that is 20 ms away. Its [`Link`] simulates no wait for replicas.
 pub(super) const REMOTE_KAFKA: KafkaSetup =
     KafkaSetup { link: Some(Link::from_round_trip_and_replication_ms(20, 0)), ..LOCAL_KAFKA };
 pub(super) const REMOTE_KAFKA_60_PARTITIONS: KafkaSetup =
@@ -190,7 +191,6 @@ impl Fixture {
         };
 
         let topics = Topics::new(&kafka.brokers(), "compare");
-        // Create `bench1`, `bench2` and so on in bulk, and then `bench`.
         let mut topic_names =
             Vec::from_iter((1..topic_count).map(|it| topics.name(&format!("bench{it}"))));
         for names in topic_names.chunks(TOPICS_PER_CREATE_REQUEST) {
@@ -315,9 +315,9 @@ struct Proxies {
 }
 
 impl Proxies {
-    /// Starts the proxies without delays. A broker's listener `Misadvertised` advertises a port on
-    /// which it does not listen. Its proxy listens there, so that clients keep using the
-    /// proxies after they have fetched the metadata.
+    /// Starts the proxies without delays. Clients must keep using them after fetching the metadata,
+    /// so each proxy listens on the unused port that its broker advertises for
+    /// [`KafkaListener::Misadvertised`].
     async fn start(kafka: &PrivateKafka) -> Self {
         let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
         let advertised = kafka.misadvertised_addresses();

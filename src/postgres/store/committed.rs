@@ -70,8 +70,9 @@ impl CommittedRows {
                 Some(order) => record_by_order(session, &order, &from_pending).await?,
                 None => record_by_id(session, table, &from_pending).await?,
             };
-            // An empty result proves nothing if a column in `pending` has lost its name to another
-            // column since the table was described. The following statement fails in that case.
+            // Before trusting an empty result, check that the condition `pending` has read the
+            // right columns. Since `table` was read from the catalog, a migration may have given a
+            // column's name to another column. This statement then fails.
             if !has_rows {
                 let sql = format!("SELECT {}", table.require_names_sql(pending.as_str()));
                 session.execute(ERROR_CONTEXT, Limits::SCAN, &sql).await?;
@@ -82,9 +83,9 @@ impl CommittedRows {
             return Ok(has_rows);
         };
 
-        // A gap or a recovery can make further rows pending, so also count any row whose `xmin`
-        // precedes the cutoff. `past_horizon_sql` tests for `xmin >= horizon`, so with the
-        // cutoff's `xmax` as the horizon, it selects the later rows.
+        // Count the recorded rows, and also any row that is not later than the cutoff, because a
+        // gap or a recovery can make further rows pending. A row is later if its `xmin` is at least
+        // the cutoff's `xmax`.
         let is_later =
             Progress { horizon: cutoff.snapshot.xmax, ..cutoff.clone() }.past_horizon_sql();
         let sql = table.any_row_sql(&format!("{pending} AND ({is_recorded} OR NOT {is_later})"));

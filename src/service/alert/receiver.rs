@@ -150,8 +150,7 @@ pub(super) async fn send(
             let body = alertmanager_body(config, alerts, now);
             (url.expose(), "/api/v2/alerts", body)
         }
-        // A webhook's URL is complete, so no path is appended. URLs are stored as secrets, hence
-        // `expose`.
+        // A webhook's URL is complete, so no path is appended.
         ReceiverKind::Webhook => (url.expose(), "", webhook_body(config, alerts, now)),
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };

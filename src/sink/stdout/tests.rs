@@ -59,7 +59,6 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
         partition: None,
         headers: Headers {
             names: ["id".into(), "eventType".into()].into(),
-            // Each entry is an index into `names`, and that header's value.
             values: smallvec![(0, Some(Bytes::from_static(b"7b0f"))), (1, None)],
         },
         event: OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(row) },

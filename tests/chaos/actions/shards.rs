@@ -1,8 +1,7 @@
 //! Defines the chaos action that changes a relay's number of shards. All events must still arrive,
 //! and in order.
 //!
-//! The *switch* is the moment at which `pgoutbox reshard` hands the outbox over to the new set. A
-//! reshard is cancelled by running the command again with the original count.
+//! A reshard is cancelled by running the command again with the original count.
 
 use std::collections::BTreeSet;
 
@@ -25,10 +24,11 @@ const NO_WAIT_MS: u64 = 0;
 struct ReshardProgress {
     /// The events with lower numbers were written before the wait began.
     first_new_event: usize,
-    /// The smallest number of those earlier events' deliveries that has been pending so far.
+    /// The size of the smallest backlog so far, counting only the deliveries of earlier events.
     fewest_pending: usize,
     /// The lines in which any run of the command has reported a step.
     reported_steps: BTreeSet<String>,
+    /// When the reshard last made progress.
     last_made_at: Instant,
 }
 
@@ -79,8 +79,8 @@ impl Walk<'_> {
     /// If the relay has halted because a set of another size owns the outbox, makes the walk start
     /// that many shards from now on.
     ///
-    /// This matters for a cancellation that comes after the switch. The command then has to reshard
-    /// back from the new set, and can finish only while that set is running.
+    /// This matters if the reshard is cancelled after the new set has taken over. The command then
+    /// has to reshard back from the new set, and can finish only while that set is running.
     fn adopt_reported_shard_count(&mut self, relay: usize) {
         let text = self.reported_problems(relay);
         // In the halted relay's message, the number of shards follows these words.
@@ -106,7 +106,6 @@ impl Walk<'_> {
                 kill(self, relay)?;
             }
 
-            // Wait a little longer in each round.
             let wait_ms = 500 + 200 * round;
             let has_exited = command.process.wait_for_exit(wait_ms).is_some();
             progress.update(self, &command.log()?);
@@ -124,7 +123,6 @@ impl Walk<'_> {
             self.check_invariants()?;
             self.adopt_reported_shard_count(relay);
             self.end_faults_and_update_relays()?;
-            // This restarts the instances, applies the fixes and retries the parked events.
             self.run_repair_round(relay, round)?;
         }
     }
@@ -184,7 +182,6 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.await_or_kill_command(command, "reshard", NO_WAIT_MS)?;
         walk.write()?;
         if walk.rng.random_bool(0.3) {
-            // Run `pgoutbox clean` while the reshard is unfinished.
             clean(walk, relay)?;
         }
         if walk.rng.random_bool(0.3) {

@@ -22,8 +22,6 @@ pub fn leave_transaction_open(walk: &mut Walk, Batch { sql, events }: Batch) -> 
     }
     walk.log_detail(format!("events {events:?}"));
     let commits = walk.rng.random_bool(0.85);
-    // The walk treats the open transaction as a fault, which it ends after one to four steps with a
-    // commit or a rollback.
     walk.keep_fault_active(Fault::Transaction { session, events, commits });
     Ok(true)
 }

@@ -90,6 +90,7 @@ async fn a_named_table_is_mapped_whatever_its_name_contains() {
     assert_eq!((record.key.as_deref(), record.text()), (Some(&b"k"[..]), "b"));
 }
 
+/// `init --example` must map the column `eventtype`, even if the others have Debezium's names.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_type_is_mapped_beside_standard_columns() {
     let columns = "id int, aggregatetype text, aggregateid text, eventtype text, payload text";

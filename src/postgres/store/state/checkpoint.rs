@@ -39,8 +39,8 @@ pub struct Checkpoint {
     /// Whether the relay has given up that slot when it switched to reading the tables. The slot
     /// must then be dropped, and not read again.
     pub discards_slot: bool,
-    /// The relay may replace its slot if the server fails to decode WAL before this position.
-    /// `pgoutbox recover` sets it.
+    /// If the server cannot decode a WAL record that precedes this position, the relay may replace
+    /// its slot. `pgoutbox recover` sets it to the end of the WAL.
     pub replace_before: Lsn,
     /// The slot may stream rows that a backfill has already read, up to this position.
     pub overlap_until: Lsn,

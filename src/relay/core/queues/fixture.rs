@@ -31,7 +31,7 @@ impl ParkedKey {
             failure,
             event_id: "1".to_owned(),
             since: Timestamp::from_micros(0),
-            // The event was parked without an attempt, so it has not begun to fail.
+            // No attempt was made to send this event itself, so its own failure has no age.
             age: None,
         };
         let first = Place { commit_lsn: Lsn::new(1), ordinal: 0 };

@@ -117,7 +117,6 @@ async fn sharing_a_publication_requires_an_explicit_option(server: Server) {
     init(&database, &second, &[]).await;
     init(&database, &first, &[]).await;
     assert_eq!(check(&first).await.findings("error"), [""; 0]);
-    // Clean up the second relay's slot.
     sql.value(&format!("SELECT pg_drop_replication_slot('{}_2')", database.name())).await;
 }
 

@@ -1,10 +1,10 @@
 //! Tests that a parked event is loaded with exactly the values that it was stored with, in every
 //! database encoding.
 //!
-//! A value above `max_event_size`, which is 1 KiB here, is `Value::Omitted` with its length, and
-//! stays in its outbox row. The fixture's configuration has the table `public.outbox` and the
-//! message prefix `note`, for which `Fixture::row` takes an empty schema. `Fixture::park` returns
-//! the places of the events that it could not store. The LSN 7 and the error code 29 are arbitrary.
+//! A [`Value::Omitted`] must be loaded from its outbox row, if it fits `max_event_size`, which is
+//! 1 KiB here. `fixture.row("", "note", …)` builds a logical message with the prefix `note`.
+//! `Fixture::park` returns the places of the events that it could not store. The LSN 7 and the
+//! error code 29 are arbitrary.
 
 use pgoutbox::internals::outbox::{RoleSource, Value};
 
@@ -61,9 +61,9 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
         parked_event(place_at(7, 0), event, id, None)
     };
 
-    // The first event omits a payload of 102 bytes (100 characters and two quotes), which is small
-    // enough to be loaded later. The event cannot be parked while its outbox row is missing. The
-    // second event omits no value, so it is stored anyway.
+    // The first event cannot be parked, because its payload is omitted and its outbox row is
+    // missing. The second omits no value, so it is stored anyway. The test omits a payload of only
+    // 102 bytes (100 characters and two quotes), so that it can be loaded below.
     assert_eq!(
         fixture.park(&[event(102), fixture.event(place_at(7, 1), None)]).await,
         [place_at(7, 0)]

@@ -61,7 +61,6 @@ async fn logical_messages_need_no_table(server: Server) {
         .with("source.postgres.max_event_size", "1KiB")
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with("routes", json!([{"sink": "out"}]))
-        // The relay halts on an event that it cannot deliver, instead of parking it.
         .halting();
     Relay::init(&settings, &database.admin_url());
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);

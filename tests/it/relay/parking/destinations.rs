@@ -1,6 +1,5 @@
-//! Tests that a failing topic or queue does not block a healthy one. Its events are parked, and
-//! arrive in order after it recovers, while new events keep being written. Other parking tests
-//! share the two wait helpers near the end.
+//! Tests that a failing topic or queue does not block a healthy one. The failing destination's
+//! events are parked, and arrive in order after it recovers, while new events keep being written.
 //!
 //! While the window is full and no destination accepts events, the relay's *lookahead* reads
 //! further in the WAL, and logs `reading ahead`. When it finds an event for another destination, it
@@ -146,6 +145,8 @@ async fn a_quorum_queue_without_a_majority_blocks_no_other_queue(version: Rabbit
         .await;
 }
 
+/// The window is full of events for the failing queue. The relay parks them only once it finds a
+/// later event that the healthy queue accepts.
 async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
     version: RabbitVersion,
 ) {

@@ -1,9 +1,8 @@
 //! Opens a session in the PostgreSQL simulation, as the backend does: takes over the stored state,
 //! and starts the stream or the backfill that the state calls for.
 //!
-//! After a backfill, the slot may deliver the same events again. That stretch of the WAL is the
-//! *overlap*, in which the relay recognizes backfilled events by their digests. The *epoch* rises
-//! with each takeover, and fences earlier sessions.
+//! After a backfill, the slot may deliver the same events again. In that *overlap*, the relay
+//! recognizes backfilled events by their digests.
 //!
 //! `SessionAction::Drain` empties the slot before a switch to polling.
 
@@ -121,8 +120,8 @@ impl<'a, 'h> Session<'a, 'h> {
         };
 
         // Opening the store fences earlier sessions, and returns this session's right to write
-        // (`lease`) and a summary of the parked events (`content`). Opening counts as a write, so
-        // the summary's barrier is the end of the WAL after one more record.
+        // (`lease`) and a summary of the parked events (`content`). Opening writes one WAL record,
+        // so the summary's barrier is the position after that record.
         let is_write = true;
         let (lease, mut content) =
             store.open(redelivered_from, &mut Barrier::for_next_job(action, world, is_write));
@@ -155,7 +154,7 @@ impl<'a, 'h> Session<'a, 'h> {
 /// Stores the state under a new epoch, and prepares the parked events. Returns:
 ///
 /// - the session's *fence*, the epoch and the run of the server for which its writes are valid;
-/// - the list of the relay's own transactions, which so far has only that write of the state;
+/// - the relay's own transactions, so far only the one that has stored the state;
 /// - the store of parked events;
 /// - the information that the core needs at its start.
 fn take_ownership(
@@ -210,9 +209,9 @@ fn take_ownership(
 
 /// Records in the stored state which tables have parked events after the checkpoint's position.
 ///
-/// Backfilled events get earlier places than those, and so are delivered first, even if they are
-/// newer. The slot normally corrects that by streaming the newer events again. If it is lost first,
-/// the backfill must be repeated, or a key would end on an old event.
+/// Backfilled events get earlier places than those parked events, and so are delivered first, even
+/// if they are newer. The slot normally corrects that by streaming the newer events again. If the
+/// slot is lost first, the backfill must be repeated, or a key would end on an old event.
 fn note_overtaken_events(
     world: &mut World<'_>,
     store: &MemoryStore,
