@@ -24,10 +24,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long to wait for the relay's `/status` endpoint while looking for the cause of a timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The kinds of problem in a relay's status that explain why events are late. `CatchUp` is the
-/// delivery of parked events after an outage. The kind that only says "not streaming" is left out,
-/// because it names no cause. This command's own checks of the database and the sinks are then more
-/// useful.
+/// The kinds of problem in a relay's status that explain why events are late. `NotStreaming` is
+/// left out, because it names no cause, whereas this command's own checks may find one.
 const DELAYING_PROBLEMS: [ProblemKind; 12] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
@@ -43,6 +41,7 @@ const DELAYING_PROBLEMS: [ProblemKind; 12] = [
     ProblemKind::CatchUp,
 ];
 
+// The text that `--help` prints after the options.
 const EXAMPLES: &str = "\
 Reads the relay's progress from the database, for all shards. Events that a route drops or an operator has skipped count
 as delivered. Scheduled events count if they are due, and a failed one is an error.
@@ -109,7 +108,6 @@ async fn find_delay_causes(config: &Config) -> Vec<Failure> {
         return vec![problem];
     }
 
-    // Check the database and the sinks directly.
     let mut causes = diagnose(config).await;
     // `blocked_by` is the unsettled event that keeps the relay's position from advancing.
     if let Some(status) = status

@@ -11,10 +11,8 @@
 //! same prefix both times. That also holds across a restart, if the configuration names a fixed
 //! version of the schema.
 //!
-//! [`crate::schema`] defines the terms. In short, a *schema setting* is a route's `avro.key`,
-//! `avro.value`, `json_schema` or `schema`. The *primary* version is tried first, a *fallback* is
-//! an earlier compatible version, and a *refresh* asks the registry for new versions. The relay
-//! cannot encrypt, so an encryption rule causes a *hold*, in which the subject rejects every event.
+//! [`crate::schema`] defines the terms, such as *schema setting*, *primary*, *fallback*, *refresh*
+//! and *hold*.
 //!
 //! - `context` parses the names of Confluent's schema contexts.
 //! - `rules` reads a version's rules, such as those for encryption.
@@ -72,6 +70,7 @@ pub async fn resolve_route_schemas(
             "payloads are prefixed with the schema ID"
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
+        // The registry may have rules for this version, such as one that requires encryption.
         let loaded = Box::pin(load_prefix_rules(config, version, purpose)).await?;
         log_rules(&loaded);
     }

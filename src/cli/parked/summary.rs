@@ -26,7 +26,7 @@ const MAX_EXPLAINED_CAUSES: usize = 5;
 pub(super) struct BlockedKeys {
     /// The error code from `--cause`, or `None` to show all keys.
     cause_filter: Option<String>,
-    /// The first event of each key and its number of events, oldest first.
+    /// Each key's first event and event count, oldest key first.
     keys: Vec<(ParkedEventSummary, u64)>,
     /// The index in `keys` of each group. A group is identified by its sink, table and ordering
     /// key, and by whether its events are dead letters. Those block nothing, so they are

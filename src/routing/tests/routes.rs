@@ -31,8 +31,8 @@ fn match_setting() -> impl Strategy<Value = String> {
 }
 
 /// Generates a column's value, which is usually text, and sometimes NULL or unreadable. `Unchanged`
-/// is a TOAST value that the server did not send. `Omitted` is a value that was discarded for its
-/// size, which is arbitrary here.
+/// is a TOAST value that the server did not send. `Omitted` is a value that was too large to keep,
+/// and any length will do.
 fn column_value() -> impl Strategy<Value = Value<'static>> {
     let texts = [&b"a"[..], b"b", b"c", b"", b"bb", b"other", b"\xff"].map(Value::Text);
     let others = [Value::Null, Value::Unchanged, Value::Omitted(7)];
@@ -64,8 +64,7 @@ proptest! {
             let tuple = Tuple::from_values([text("e1"), text("{}"), event_type, tenant, text("o-7")]);
             let row = OutboxEvent { shape: Arc::clone(&shape), tuple };
 
-            // The expected outcome is that of the first single-route router that does not return
-            // `Unmatched`.
+            // The first single-route router that matches gives the expected outcome.
             let mut outcomes = (0..).zip(&mut single_routers).map(|(number, router)| {
                 with_route_index(RouteIndex(number), router.route(row.clone(), &transaction()))
             });
@@ -76,8 +75,9 @@ proptest! {
     }
 }
 
-/// Sets which route `routed` names, by its position in the list of routes. A router with a single
-/// route reports 0, where the combined router reports `index`.
+/// Renumbers the route that `routed` names, so that the routers' results can be compared. A
+/// single-route router always reports route 0, whereas the combined router reports the route's
+/// position.
 fn with_route_index(index: RouteIndex, mut routed: Routed) -> Routed {
     match &mut routed {
         Routed::Deliver(event) => event.route = index,

@@ -177,7 +177,6 @@ impl RuleState {
             return None;
         }
 
-        // The change has lasted long enough, so resolve the firing alert, or else fire a new one.
         self.transition_pending_since = None;
         self.predates_reload = false;
         if let Some(alert) = self.alert.take() {
@@ -204,8 +203,8 @@ impl RuleState {
             ("summary", format!("{summary} (relay `{relay}`)")),
             ("description", format!("{headline}{colon}{cause} (rule: {rule_text})")),
         ]);
-        // The list of problems gets its own text, without the failures that have their own entry
-        // there.
+        // The list of problems shows failures as separate entries. The alert's text for that list
+        // omits them, so that none appears twice.
         let mut condition = readings.explain_beside_problems(*metric);
         condition.details.push(format!("rule: {rule_text}"));
         self.condition = Some(condition);

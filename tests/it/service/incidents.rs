@@ -178,8 +178,7 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         let page: Value = serde_json::from_str(&body).unwrap();
         let field_of_each =
             |list: &str, field| page[list].as_array().unwrap().iter().map(move |item| &item[field]);
-        // This converts a JSON string to text. It removes the prefix `Pgoutbox` from alert names,
-        // because `Expected` omits it.
+        // `Expected` omits the prefix `Pgoutbox` of alert names.
         let to_text = |value: &Value| value.as_str().unwrap().replace("Pgoutbox", "");
 
         let firing = BTreeSet::from_iter(field_of_each("alerts", "name").map(to_text));
@@ -201,7 +200,6 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         if is_as_expected {
             Ok(page)
         } else {
-            // The wait continues while this value keeps changing, and prints it if it times out.
             Err((actual_kinds, firing, alerts_of_problems, (actual_tone, has_headline)))
         }
     })
@@ -277,11 +275,11 @@ async fn check_widths(browser: &mut Browser, name: &str) {
 }
 
 /// Asserts that `pgoutbox status` prints `headline` as its first critical problem, and that
-/// `pgoutbox check` prints it in its finding about the running relay. A relay without shards counts
-/// as shard 0.
+/// `pgoutbox check` prints it in its finding about the running relay.
 fn check_commands(fixture: &Fixture, headline: &str) {
     for (command, marker) in [("status", "critical  "), ("check", "running relay")] {
         let output = tokio::task::block_in_place(|| {
+            // `--shard 0` selects the fixture's relay, even if it has no shards.
             Relay::command(&fixture.settings, command, &["--shard", "0"])
         });
         let text = String::from_utf8_lossy(&output.stdout);

@@ -87,8 +87,8 @@ impl AuditRounds {
 
     /// Begins a scan of each table that is due for one.
     ///
-    /// It removes every audited table from `round.horizons`, because that horizon must wait for the
-    /// end of the scan. The tables that cannot be audited remain, so their receipts expire
+    /// It removes the audited tables from `round.horizons`, because their horizons may advance only
+    /// after a scan. The tables that cannot be audited remain there, so their receipts expire
     /// without a scan.
     async fn begin_scans(
         &mut self,
@@ -214,6 +214,7 @@ impl AuditRounds {
         if let Some(first) = comparison.unaccounted.first()
             && let Some(server_run) = &self.server_run
         {
+            // `findings` gives access to the audit's stored results.
             let audit_store = self.audit.findings().await?;
             // The rows are listed only if the server has not restarted or failed over since the
             // scan began.
@@ -233,8 +234,8 @@ impl AuditRounds {
         let oid = table.oid;
         let bytes = comparison.scan.total_bytes();
         let (mut cursor, horizon) = scan.finish();
-        // Large tables are scanned less often. If this scan has read as much as n rounds may read,
-        // the next one waits for n hours.
+        // Large tables are scanned less often. For example, a scan that has used the budget of
+        // three rounds is followed by a pause of three hours.
         let pause_hours = (bytes as f64 / self.bytes_per_round() as f64).min(MAX_SCAN_PAUSE_HOURS);
         let pause = HOUR.mul_f64(pause_hours).min(sabotage::max_wait());
         if pause > ROUND_INTERVAL {

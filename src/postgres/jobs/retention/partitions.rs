@@ -18,10 +18,10 @@ use crate::primitives::failure::Failure;
 /// Partitions are created for this many days after today.
 pub const PARTITION_DAYS_AHEAD: i32 = 7;
 
-/// A partition of up to this many blocks is scanned in milliseconds.
+/// A default partition of up to this many blocks is scanned in milliseconds.
 const MAX_SMALL_PARTITION_BLOCKS: i64 = 1024;
 
-/// How long the scan of a larger default partition may block its writers.
+/// How long attaching a partition may block writers, unless the default partition is small.
 const ATTACH_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Defines `leaf`: the partitions of table `$1`, with their sizes and bounds. `is_rest` identifies
@@ -115,7 +115,7 @@ impl MissingPartitions {
     /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by
     /// day.
     pub async fn find(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
-        // Only a table that `init` has partitioned has the partition functions.
+        // `None` means that the table has no partition functions.
         if may_drop_partitions(session, table).await?.is_none() {
             return Ok(None);
         }

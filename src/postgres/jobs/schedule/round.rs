@@ -1,7 +1,7 @@
 //! Runs the SQL of one move round.
 //!
-//! A round begins with the read-only query [`FIND_DUE`], which finds out whether a row is due. If
-//! one is, catalog queries and the move follow.
+//! A round begins with the *probe*, the read-only query [`FIND_DUE`], which finds out whether a row
+//! is due. If one is, catalog queries and the move follow.
 //!
 //! [`FRAGMENTS`] and [`MoveRound::sql`] fill in most placeholders. The table supplies its name
 //! (`$schedule$`, and `$schedule_name$` as a literal), the possible names of its aggregate ID
@@ -20,7 +20,7 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// The statement timeout of a scan for due rows. It equals that of [`FIND_DUE`].
+/// The statement timeout of a scan for due rows. It equals the one in [`INDEX_SCAN_LIMITS`].
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits while a batch is selected. The lock timeout is below `deadlock_timeout`, so the relay
@@ -65,7 +65,8 @@ const FRAGMENTS: [(&str, &str); 10] = [
     ("$earliest$", "SELECT coalesce(jsonb_object_agg(key, value ORDER BY (value ->> 0)::timestamptz DESC, (value ->> 1)::bigint DESC), '{}') FROM"),
     // The variable `horizon` is the last position that the scan may visit.
     ("$is_in_range$", "deliver_at <= horizon.deliver_at AND (deliver_at, schedule_id) <= (horizon.deliver_at, horizon.schedule_id)"),
-    // This is where the next scan starts: at the first row in the `ctid` array `due`, or at `$recent$` if that is earlier.
+    // The next scan starts at the first due row (`due[1]`), but no later than the time
+    // `$lookback$`.
     ("$first_due$", "coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$ WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$)"),
     // This is the position at the time `$lookback$`.
     ("$recent$", "pg_catalog.format('%L, 0', $lookback$)"),
@@ -79,7 +80,7 @@ const FRAGMENTS: [(&str, &str); 10] = [
 pub(super) struct MoveRound<'a> {
     pub(super) table: &'a mut ScheduleTable,
     pub(super) source: &'a PostgresConfig,
-    /// The position at which the scan starts, and the keys that rows before that position block.
+    /// Where the scan starts, and which keys are already blocked there.
     pub(super) start: &'a ScanStart,
     /// The most rows to move.
     pub(super) batch_rows: u64,
@@ -124,7 +125,7 @@ pub(super) struct MovedBatch {
 impl MoveRound<'_> {
     pub(super) async fn run(&mut self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
         let operation = format!("moving scheduled events from `{}`", self.table.name);
-        // The *probe* is the query `FIND_DUE`. It needs no key column, which only the move uses.
+        // Only the move needs the key column.
         let no_key = "";
         let probed = session
             .query_text_rows(&operation, INDEX_SCAN_LIMITS, &self.sql(FIND_DUE, no_key))
@@ -151,8 +152,8 @@ impl MoveRound<'_> {
 
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
-        // The transaction switches to the move's timeout after the selection. `followed_by` makes
-        // the client wait for the longer one.
+        // The transaction switches to the move's timeout after the selection, so the client must
+        // wait for the longer of the two.
         let limits = SELECT_LIMITS.followed_by(self.move_limits());
         Box::pin(self.table.record_columns(session, self.source)).await?;
         let lost_columns = self.table.lost_columns_sql(session).await?;
@@ -176,7 +177,8 @@ impl MoveRound<'_> {
             total_time,
         ] = first_row_values(&moved);
         Ok(RoundOutcome {
-            // The position is empty if another relay was moving rows.
+            // Build the start of the next scan. The position is empty if another relay was moving
+            // rows.
             next: (!position.is_empty()).then(|| self.start.followed_by(position, blocked_keys)),
             subscription: None,
             scan_time: parse_seconds(probe_time) + parse_seconds(scan_time),
@@ -220,8 +222,8 @@ impl MoveRound<'_> {
     fn move_sql(&self, key: &str, probed_position: &str, lost_columns: Option<&str>) -> String {
         let select = self.sql(&SELECT.replace("$probed$", probed_position), key);
         let select = select.replace("$lost_columns$", lost_columns.unwrap_or("'{}'::text[]"));
-        // `move.sql` gets the same SQL as a string. It moves nothing if a migration has since
-        // outdated that SQL, with which `select.sql` has checked the rows.
+        // A migration may outdate `lost_columns` after it was built. `move.sql` therefore compares
+        // its text with the current one, and moves nothing if they differ.
         let checked = lost_columns.map_or_else(|| "NULL".to_owned(), literal);
         let move_rows = self.sql(MOVE, key).replace("$checked_lost_columns$", &checked);
         format!(
@@ -242,7 +244,7 @@ impl MoveRound<'_> {
     }
 
     /// Fills in all placeholders of `template`. `key` is the quoted column that has a row's key.
-    /// `$has_more_blocked$` is true if too many keys are blocked for `start` to list them.
+    /// `$has_more_blocked$` is true if the list of blocked keys was too long to keep.
     fn sql(&self, template: &str, key: &str) -> String {
         let template =
             FRAGMENTS.iter().fold(template.to_owned(), |sql, (name, text)| sql.replace(name, text));

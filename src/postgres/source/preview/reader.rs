@@ -27,8 +27,7 @@ use crate::primitives::window::{Window, WindowReservation};
 use crate::relay::source::{Batch, Change, Health};
 use crate::routing::Router;
 
-/// The pause after a round is this many times as long as its queries on the tables took, so they
-/// run for a twelfth of the time.
+/// The pause after a round, as a multiple of the time that it spent querying the tables.
 const PAUSE_PER_QUERY_TIME: u32 = 11;
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
@@ -94,7 +93,8 @@ pub(super) struct Output {
 }
 
 impl PreviewReader {
-    /// Checks that the tables can be read, and notes their existing rows.
+    /// Checks that the tables can be read. It remembers their existing rows as already known,
+    /// except those that `start` asks to show.
     pub(super) async fn open(
         config: &Config<PostgresConfig>,
         start: &PreviewStart,
@@ -172,9 +172,8 @@ impl WatchedTables {
         let mut is_caught_up = true;
         for table in self.by_oid.values_mut() {
             let began = Instant::now();
-            // The preview remembers shown rows, so that an update does not show them again.
-            // `forget_old_rows` bounds that memory. `begin_round` then lists the new
-            // rows, and fetches their first page.
+            // `forget_old_rows` bounds the memory for the rows that are already known.
+            // `begin_round` then lists the new rows, and fetches their first page.
             table.forget_old_rows(session, transactions.next_xid).await?;
             let (mut listing, mut page) = table.begin_round(session, limits).await?;
             self.query_time += began.elapsed();
@@ -328,7 +327,7 @@ impl Output {
         self.batches.try_send(Batch { changes, share: WindowReservation::default() }).ok();
     }
 
-    /// Waits until the relay has room for the rows, and sends them.
+    /// Waits for room in the window, and sends the rows. The batch keeps that room as its `share`.
     async fn send(&mut self, rows: Vec<PolledRow>) {
         let bytes = rows.iter().map(|row| row.event.tuple.size()).sum();
         let reservation = loop {

@@ -20,7 +20,7 @@ const MAX_CACHED_SHAPES: usize = 32;
 pub(super) struct StoredShapes<'a> {
     source: &'a PostgresConfig,
     catalog: Cow<'a, Catalog>,
-    /// The tables that this pass has described again.
+    /// The tables whose entry in `catalog` this pass has refreshed.
     refreshed: HashSet<TableName>,
     /// Each pair is a shape with the names as they are stored, and the resolved shape.
     cache: Vec<(Shape, Arc<Shape>)>,
@@ -36,8 +36,8 @@ impl<'a> StoredShapes<'a> {
         }
     }
 
-    /// Returns the event's shape. If its columns do not match the cached description of its table,
-    /// the table is described again, at most once per pass.
+    /// Returns the event's shape. If its columns do not match its table in `self.catalog`, this
+    /// first refreshes that table from the database, at most once per pass.
     pub(super) async fn look_up(
         &mut self,
         session: &SqlSession,
@@ -57,7 +57,7 @@ impl<'a> StoredShapes<'a> {
         Ok(self.get(stored))
     }
 
-    /// Returns the event's shape according to the cached description of its table.
+    /// Returns the event's shape according to `self.catalog`, without a query.
     pub(super) fn get(&mut self, stored: &StoredEvent<'_>) -> Arc<Shape> {
         if let Some(shape) = self.cached(stored) {
             return shape;

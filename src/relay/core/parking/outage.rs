@@ -23,9 +23,9 @@ pub(super) struct OutageState {
     /// Whether there was an outage at the last call of [`Parker::track_outage`].
     is_active: bool,
     grace_period_ends_at: Option<Instant>,
-    /// Whether the held events keep the relay from reading any further event that could serve as a
-    /// lookahead probe. Either they take the memory that the lookahead needs, or the source waits
-    /// for them to settle. The held events are then parked despite the outage.
+    /// Whether the relay cannot read on until the held events are parked. Either they take the
+    /// memory that the lookahead needs, or the source waits for them to settle. They are then
+    /// parked despite the outage, so that the relay can look for a working destination.
     is_starved: bool,
     pub(super) is_source_exhausted: bool,
     /// The lookahead probes that failed because of their destination. They stay here until the
@@ -40,16 +40,14 @@ impl Parker {
     }
 
     /// Why a sink accepts no events, or `None` if no such reason is known.
-    ///
-    /// A sink is presumed to work if it is reachable, and its circuit breakers do not count it as
-    /// stalled. There is one exception: if the relay's only sink could not connect at startup and
-    /// has not reported its state since, this returns `Pipeline::startup_failure`.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
         sink: &'a SinkDispatcher,
     ) -> Option<&'a Failure> {
         if !sink.is_unreachable() && !sink.breakers.is_stalled(cx.now.instant) {
+            // The sink is presumed to work, unless it could not connect at startup. That failure is
+            // recorded only for a relay's sole sink, and cleared once the sink reports its state.
             return cx.pipeline.startup_failure.as_ref();
         }
         // Prefer the sink's own report. Otherwise, search the failures of the events that wait for

@@ -147,10 +147,10 @@ async fn the_fix_for_a_replaced_enum_works(server: Server) {
 async fn moving_stops_while_the_columns_differ(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.add_events("a", "-1 hour").await;
-    // A row is overdue from the later of its due time and its creation, so backdate the creation
-    // too. Then give `payload` another type than in the outbox, which stops the moves, and a
-    // default that the fix must remove. The outbox's additional column `harmless` must not stop the
-    // moves.
+    // Backdate the row's creation too, because a row is overdue only from the later of its due time
+    // and its creation. Then stop the moves by changing the type of `payload`. That column also
+    // gets a default, which the fix must remove. The outbox's new column `harmless` must not stop
+    // the moves.
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET schedule_created_at = deliver_at; ALTER TABLE {SCHEDULE_TABLE} ALTER payload TYPE text, ALTER payload SET DEFAULT 'x'; ALTER TABLE outbox ADD harmless int")).await;
 
     let mut relay = Relay::streaming(&fixture.settings).await;
