@@ -2,9 +2,6 @@
 //! per event relative to one shard. The benchmarks `shards/kafka/…` drain all of it to a local
 //! broker. In `shards/latency/…`, the round trip to RabbitMQ limits the rate, and only a sample of
 //! a few seconds is measured.
-//!
-//! `PrivateRabbit` is a RabbitMQ server, and `Rabbit` is a virtual host on it. The relays route
-//! each event by its aggregate type.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +18,7 @@ use crate::usage::cpu_seconds;
 
 const SHARD_COUNTS: [u16; 3] = [1, 2, 4];
 
-/// Each mode has a name in the report, and a value of `source.postgres.mode`.
+/// Pairs each mode's name in the report with its value of `source.postgres.mode`.
 const MODES: [(&str, &str); 2] = [("wal", "wal"), ("polling", "table")];
 
 /// The latency that a proxy adds between the relays and RabbitMQ.
@@ -139,8 +136,7 @@ async fn measure_distant_rabbitmq(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Measures and reports `case` with each number of shards. `reset_broker` resets the broker before
-/// each run.
+/// Measures and reports `case` with each number of shards. It calls `reset_broker` before each run.
 async fn compare(bench: &Bench, report: &mut Report, case: &Case, reset_broker: impl Fn()) {
     if !report.selects_any_in(&case.name) {
         return;

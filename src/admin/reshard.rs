@@ -153,9 +153,9 @@ impl ReshardPlan<'_> {
         steps
     }
 
-    /// Makes one attempt at the remaining steps. It sets `has_created_states` once the pending
-    /// states exist, so that a retry does not create them again, which would undo another
-    /// command's cancellation.
+    /// Makes one attempt at the remaining steps. It sets `has_created_states` once each new shard
+    /// has a stored state. A retry must not create those states again, because that would undo
+    /// another command's cancellation.
     async fn run(
         &self,
         has_created_states: &mut bool,
@@ -279,7 +279,8 @@ impl ReshardPlan<'_> {
                 continue;
             }
 
-            // Only dropping a slot could need a second SQL session, with the REPLICATION privilege.
+            // This step drops no slot, so it needs no second session with the REPLICATION
+            // privilege.
             let slot_session = None;
             teardown::execute(&self.session, slot_session, std::slice::from_ref(&step)).await?;
             match step {

@@ -11,7 +11,7 @@ use crate::primitives::window::WindowReservation;
 /// One item of a source's stream. Items arrive in commit order.
 #[derive(Debug)]
 pub enum Change {
-    /// The events that follow belong to this transaction. The number is the next event's index
+    /// The events that follow belong to this transaction. The `u32` is the next event's index
     /// within the transaction. It need not be 0: after leaving out an event, for example, the
     /// source repeats `Begin` to give the next one's index.
     Begin(Transaction, u32, ReadFrom),
@@ -54,8 +54,8 @@ pub enum ReadFrom {
 #[derive(Debug)]
 pub struct Batch {
     pub changes: Vec<Change>,
-    /// The window space that the changes' buffer occupies. The relay drops it, which frees the
-    /// space, once every event of the batch is settled.
+    /// The batch's share of the window, reserved for its changes' buffer. The relay drops it, which
+    /// frees the space, once every event of the batch is settled.
     pub share: WindowReservation,
 }
 
@@ -107,8 +107,8 @@ pub trait Source {
     fn health(&self) -> Health;
 
     /// Returns the deadline after which another process may own the stream, so that the core must
-    /// stop sending. `None` means that there is no deadline. Despite its name, a [`Now`] can be any
-    /// point in time.
+    /// stop sending. `None` means that there is no deadline. The type [`Now`] here represents that
+    /// deadline, not the present.
     fn owned_until(&self) -> Option<Now> {
         None
     }

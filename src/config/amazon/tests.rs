@@ -64,9 +64,9 @@ fn binary_values_need_base64() {
     }
 }
 
-/// An event may have nine headers. This route has exactly nine: the eight that it lists, and the
-/// default header `eventType`. The other default header, `id`, is replaced by `id:Number`, which
-/// sends `id` as a numeric attribute.
+/// The header `id:Number` sends `id` as a numeric attribute. It replaces the default header `id`,
+/// so the two count as one. This route thus has just the nine headers that are allowed: the eight
+/// that it lists, and the default header `eventType`.
 #[test]
 fn a_number_does_not_count_beside_the_header_that_it_replaces() {
     let headers = "a: x, b: x, c: x, d: x, e: x, f: x, g: x, 'id:Number': '${id}'";

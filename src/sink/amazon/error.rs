@@ -101,9 +101,10 @@ impl Operation<'_> {
         format!("{}:{}", self.service.key(), self.action.trim_end_matches("Batch"))
     }
 
-    /// Builds the failure for the error of a request or an entry. `is_server_fault` is true for a
-    /// 5xx status, and for a failed entry without `SenderFault`. If a request with several messages
-    /// fails as poison, the caller must find out which one is at fault.
+    /// Builds the failure for the error of a request, or of one message in a batch.
+    /// `is_server_fault` is true for a 5xx status, and for a message's error without `SenderFault`.
+    /// If a request with several messages fails as poison, the caller must find out which one is at
+    /// fault.
     pub(super) fn failure(self, code: &str, is_server_fault: bool) -> Failure {
         let Self { service, action, region, destination } = self;
         // This is "queue" or "topic".
@@ -181,7 +182,7 @@ impl Operation<'_> {
         failure.code(code)
     }
 
-    /// Builds the failure for a request or an entry without a usable response.
+    /// Builds the failure for a request or a message without a usable response.
     pub(super) fn unanswered(self, reason: &str) -> Failure {
         let Self { action, destination, .. } = self;
         let failure = Failure::transient(format!(

@@ -58,7 +58,7 @@ impl Walk<'_> {
     }
 }
 
-/// Terminates the slot's walsender and drops the slot. Returns whether that succeeded.
+/// Returns whether the slot was dropped.
 fn try_drop_slot(walk: &mut Walk, relay: usize, name: &str) -> Result<bool> {
     let from_slot = format!("FROM pg_replication_slots WHERE slot_name = '{name}'");
     if walk.sql.rows(&format!("SELECT 1 {from_slot}"))?.is_empty() {
@@ -98,11 +98,9 @@ pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Promotes a standby that lacks the last few commits.
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     let standby = walk.server.create_standby()?;
-    // `scheduled` lists the events in the schedule table that later actions may reschedule or
-    // cancel. Remove those that an action has already given a delivery time (`due`). The old
-    // primary may still deliver such an event, while the standby keeps its row in the schedule
-    // table. After the failover, an action could otherwise cancel an event that was already
-    // delivered.
+    // Keep later actions from changing the events that already have a due time, by removing them
+    // from `walk.scheduled`. A relay may deliver such an event before the failover, while the
+    // standby keeps its row in the schedule table. An action could then cancel a delivered event.
     walk.scheduled.retain(|&number| walk.events[number].due.is_none());
 
     // The standby receives no further WAL, so the failover loses every event that is written from

@@ -50,8 +50,7 @@ async fn fixture_on_cluster(node: &PrivateCassandra, peers: i64, replicas: &str)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
-    // The first node needs no extra configuration. Nodes 2 and 3 join its data center.
-    let first = PrivateCassandra::start("").await;
+    let first = PrivateCassandra::start(/* extra_yaml */ "").await;
     let (_second, mut third) = tokio::join!(first.start_peer(2, "dc1"), first.start_peer(3, "dc1"));
     let peers = 2;
     let mut fixture = fixture_on_cluster(&first, peers, "'dc1': 3").await;

@@ -55,8 +55,8 @@ pub(super) struct Poller {
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh_catalog: bool,
     pub(super) tables: PolledTables,
-    /// The tables in `catalog` that were renamed aside, and are drained before those that have
-    /// taken their names.
+    /// The tables in `catalog` that a migration has renamed and replaced. The poller reads their
+    /// remaining rows before it reads the tables that have taken their names.
     pub(super) replaced: ReplacedTables,
     /// Whether the poller must end this session and request a new one. Before a table is read
     /// again from an earlier point, the parked events that the read will repeat must be
@@ -79,7 +79,7 @@ pub(super) struct Poller {
     tables_with_copies: Option<HashSet<TableName>>,
     /// The creation of a slot, for a relay in WAL mode that has none.
     pub(super) new_slot: NewSlot,
-    /// The connection's prepared statements, which rule out idle tables.
+    /// The connection's prepared statements, which find the tables without new rows.
     pub(super) prefilter: Prefilter,
     /// How long to wait before the next round.
     pub(super) next_pause: Duration,
@@ -99,8 +99,7 @@ impl Poller {
             server_run,
             Arc::clone(&wakeup.signal),
         );
-        // For each table, `kept_copies` has a filter that recognizes the rows whose events were
-        // still parked when the session started.
+        // These filters recognize the copies that existed when the session started.
         let kept_copies = std::mem::take(&mut polling.parked_digests);
         Self {
             tables: PolledTables::resume(&feed.ledger.state, kept_copies),
@@ -139,8 +138,8 @@ impl Poller {
                 sleep(HEARTBEAT_INTERVAL).await;
             }
         };
-        // This detects a smart shutdown by logging in periodically. `renew_after` gives the
-        // interval at which other tasks reconnect.
+        // The poller detects a smart shutdown by logging in as often as other tasks renew their
+        // connections.
         let shutdown = wait_for_shutdown(
             self.polling.settings.clone(),
             self.polling.application_name.clone(),
@@ -204,8 +203,8 @@ impl Poller {
         if self.needs_new_session() {
             return self.request_new_session(session).await;
         }
-        // A *successor* is a table that has taken the name of a renamed one. Between rounds, allow
-        // it to be read once the renamed table is drained.
+        // Between rounds, check whether a table that has replaced another may be read yet. The
+        // module `replaced` has the rules.
         if self.round.is_none() && !self.must_refresh_catalog {
             self.release_successors(session).await?;
         }
@@ -232,10 +231,10 @@ impl Poller {
         if is_busy { Ok(()) } else { self.wait_for_next_round(session).await }
     }
 
-    /// Whether the relay's next task needs a new session. Those tasks are reading the slot
-    /// (`Stream`, or `Drain` before a switch to polling), reading a table again, and giving parked
-    /// events the new name of their renamed table. The events of a table in `self.replaced` keep
-    /// its former name, so its rename does not count.
+    /// Whether the relay needs a new session. It needs one to read the slot (`Stream`, or `Drain`
+    /// before a switch to polling), to read a table again, or to give parked events the new name of
+    /// their renamed table. The events of a table in `self.replaced` keep its former name, so its
+    /// rename does not count.
     fn needs_new_session(&self) -> bool {
         let state = &self.feed.ledger.state;
         matches!(
@@ -318,8 +317,8 @@ impl Poller {
         if matches!(polled.copies(), StoredCopies::Outdated) && !copies.is_empty() {
             self.must_reopen = true;
         }
-        // A backfill with `repeats_keys` also sends the later, processed rows of each key again,
-        // but must omit the dead and skipped ones.
+        // With `repeats_keys`, a backfill follows each row with all later rows of its key, even
+        // processed ones. It must still omit the dead and skipped ones.
         let target = state.plan_for(source, &self.catalog, table).backfill_target();
         if target.is_some_and(|it| it.repeats_keys) {
             copies.add_discarded(&holder.discarded_digests(session, source, &table.name).await?);
@@ -330,8 +329,6 @@ impl Poller {
 
     /// Pauses, for longer each time that nothing is found, or until new rows are announced.
     async fn wait_for_next_round(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // Keep the pause short if a slot will take over, if the expected notifications cannot
-        // arrive, or if a table is pinned.
         let slot_will_take_over = self.polling.overlap.is_some();
         let is_short = slot_will_take_over
             || self.wakeup.misses_notifications()

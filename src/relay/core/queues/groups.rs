@@ -82,8 +82,8 @@ pub(super) struct FailureGroup {
     /// How many bytes those retries have read from the store and still keep in memory, which [is
     /// limited](super::capacity).
     pub(super) loaded_cost: usize,
-    /// The number of the group's latest turn, counted across all groups, or 0 while it is failing.
-    /// The group with the lowest number goes next.
+    /// When one of the group's keys last had a turn, as a sequence number that all groups share. It
+    /// is 0 while the group is failing. The group with the lowest number goes next.
     pub(super) last_turn: u64,
     /// How often the group has backed off since its last success. It is 0 exactly if the group has
     /// recovered.
@@ -155,8 +155,8 @@ impl FailureGroup {
     /// backoff.
     pub(super) fn retries_each_key(&self) -> bool {
         self.keys_fail_independently()
-            // A key whose events were only held in memory leaves the group while they are retried.
-            // Adding the running retries counts it.
+            // The running retries count as keys, because a key without stored events leaves the
+            // group while it is retried.
             && self.key_count + self.running_retries > self.probes_per_backoff()
     }
 
@@ -363,7 +363,7 @@ impl FailureGroups {
             .filter(|(_, group)| !group.cause.is_schema_wait() && !group.cause.is_pause());
         for (_, group) in reportable.take(MAX_LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
-            // `was` repeats `failure`, because a released log field must not disappear.
+            // `was` repeats `failure`, because a log field of an earlier release must remain.
             info!(destination, %failure, was = %failure, "delivery failure resolved");
         }
         self.by_cause.retain(|_, id| self.all.contains_key(id));

@@ -1,5 +1,5 @@
-//! Tests on synthetic deliveries that `judge` detects each kind of violation, because the other
-//! tests rely on it to fail.
+//! Tests that `judge` detects each kind of violation, because the other tests rely on it to fail.
+//! The deliveries are synthetic.
 
 use uuid::Uuid;
 

@@ -60,8 +60,8 @@ async fn request_wanted_rows(fixture: &Fixture, condition: &str) {
     fixture.admin_command(&["init", "--existing", "send", "--existing-where", condition]);
 }
 
-/// The survey waits for the open transaction `migration`, and stores a message with its pid. That
-/// transaction then swaps the names.
+/// The transaction `migration` swaps the names while the survey waits for it. The stored state
+/// shows that wait by naming the transaction's pid.
 async fn a_backfill_condition_follows_a_swap_during_the_survey(fixture: Fixture) -> ScenarioResult {
     request_wanted_rows(&fixture, "wanted").await;
     let migration = fixture.open_transaction(&insert_event_sql("outbox", 3)).await;
@@ -139,8 +139,7 @@ async fn store_row_filter(fixture: &mut Fixture) {
     fixture.run_sql("UPDATE outbox SET unwanted = (seq = 1), wanted = (seq = 2)").await;
 }
 
-/// Replaces `wanted` with an empty column, and expects event 2 once that is filled and confirmed as
-/// the printed fix says.
+/// Replaces `wanted` with an empty column of the same name, and continues with [`confirm_column`].
 async fn replace_and_confirm_column(fixture: &mut Fixture) -> ScenarioResult {
     fixture.run_sql("ALTER TABLE outbox DROP wanted; ALTER TABLE outbox ADD wanted boolean").await;
     confirm_column(fixture).await
@@ -216,6 +215,7 @@ async fn a_condition_without_numbers_follows_a_rename(fixture: Fixture) -> Scena
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
+/// A new column takes the name in the condition, so the backfill waits for `former_columns`.
 async fn a_condition_without_numbers_waits_at_a_reused_name(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -234,8 +234,8 @@ async fn record_earlier_swap(fixture: &Fixture) {
     assert_eq!(fixture.sql.rows(update).await.len(), 1);
 }
 
-/// Like [`record_earlier_swap`], but the columns count as added since the history began, so one has
-/// replaced the other.
+/// Like [`record_earlier_swap`], but records both columns as added after the column history began.
+/// The relay suspects a swap only among older columns, so it sees just a reused name.
 async fn record_earlier_reuse(fixture: &Fixture) {
     record_earlier_swap(fixture).await;
     fixture.run_sql(

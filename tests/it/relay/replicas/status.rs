@@ -96,7 +96,8 @@ async fn without_a_report_a_standby_does_not_claim_that_nothing_is_parked() {
     fixture.park_invoices(1).await;
     assert!(first.relay.terminate().await.success());
 
-    // This imitates an instance of an earlier release, which holds the lease but has no entry.
+    // Imitate an active instance of an earlier release. It holds the lease, but writes no entry, so
+    // the standby gets no report of its parked events.
     let take_lease = "
         UPDATE pgoutbox.relay SET held_by = 'pid 7 on web-1', held_until = now() + interval '1 hour'
         WHERE slot = current_database()";
@@ -117,7 +118,6 @@ async fn without_a_report_a_standby_does_not_claim_that_nothing_is_parked() {
     assert_contains(&body, "it may run an earlier release");
 }
 
-/// Waits until `instance` reports that it is active, and lists only itself.
 async fn wait_until_active_and_alone(instance: &mut Instance) {
     let is_active_and_alone = |it: &Value| {
         let lists_one = it["instances"].as_array().is_some_and(|all| all.len() == 1);

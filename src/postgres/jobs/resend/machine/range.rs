@@ -58,7 +58,7 @@ pub(super) struct JobRange {
     tables: VecDeque<SelectedTable>,
 }
 
-/// When the relay found a job.
+/// Whether a job is older than the current session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JobOrigin {
     /// The job was open when the session started, so an earlier release may have run it.
@@ -131,7 +131,8 @@ impl JobRange {
         matches!(self.cursor(), Some(JobCursor::Within { key, .. }) if key == number)
     }
 
-    /// Returns the undelivered events that precede the cursor within its current key.
+    /// Returns the events of the current key that the cursor has passed although their destination
+    /// has not acknowledged them.
     pub(super) fn missing_before_cursor(&self) -> &[MissingEvents] {
         &self.layout.missing
     }
@@ -162,8 +163,8 @@ impl JobRange {
     /// Reserves the keys that an earlier release may have begun, and treats them as begun. Does
     /// nothing if no such release ran the job.
     ///
-    /// `last_key` is the last key of the next batch. The earlier release can have got as far as the
-    /// end of the first batch that has keys beyond `started`.
+    /// `last_key` is the last key of the next batch. The earlier release may have been sending the
+    /// first batch that has keys beyond `started`, so all of that batch counts as begun.
     pub(super) fn extend_inherited_range(&mut self, last_key: i64) {
         if self.layout.is_lagging {
             // If this batch ends at or before `started`, the batch after it may have begun too, so
@@ -244,8 +245,6 @@ impl JobRange {
             RejectedRow { key: row.key, place: row.place, id: row.id.clone(), is_discarded: false };
         let found = self.layout.rejected.range(lower_bound..).next()?;
         let is_same_row = found.key == row.key && found.place == row.place && found.id == row.id;
-        // The sabotage forgets the stored rejections, so that their rows are sent again after a
-        // restart.
         (is_same_row && !sabotage::active(Fault::RetryRejected)).then_some(found)
     }
 
@@ -286,8 +285,8 @@ impl JobRange {
         self.cancellation_failure = self.job.progress.waits.take();
     }
 
-    /// Records the end of the job. If a cancellation could not complete its keys, the cause is kept
-    /// as the wait reason.
+    /// Records the end of the job. If a canceled job could not complete its begun keys, the cause
+    /// is kept as the wait reason.
     pub(super) fn end_job(&mut self, list: &IncompleteList, now: Timestamp) {
         if let Some(failure) = &self.cancellation_failure {
             warn!(
