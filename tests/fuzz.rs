@@ -8,7 +8,7 @@
 //! The `librdkafka_patch_*` tests compile and run the C tests of our patch to librdkafka. They
 //! cover damaged responses, merged requests of each version, and the purge of sent batches.
 
-#![allow(clippy::unwrap_used, reason = "a test that meets the unexpected shall end there")]
+#![allow(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -41,7 +41,7 @@ impl MeasuringAllocator {
     }
 }
 
-#[expect(unsafe_code, reason = "an allocator has no other form")]
+#[expect(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 // SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for MeasuringAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -138,8 +138,7 @@ macro_rules! targets {
 
 targets!(pgoutput replication login connection_string libpq_files configuration template debezium avro amazon_response);
 
-/// Compiles and runs a test of the patch to librdkafka, which is written in C, and returns what it
-/// has printed.
+/// Compiles and runs a C test of the patch to librdkafka, and returns its output.
 fn run_test_of_patch(name: &str) -> String {
     let mut make = Command::new("make");
     make.args(["-f", "patch/Makefile", name]).env_remove("MAKEFLAGS").current_dir(env!("OUT_DIR"));

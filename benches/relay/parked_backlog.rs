@@ -82,7 +82,7 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     write(&fixture, events, recurring_key).await;
     let cpu_after_live = cpu_micros_per_event();
 
-    // Park as many events, and then deliver them.
+    // Park the same number of events, and then deliver them.
     fixture.start_rejecting().await;
     write(&fixture, events, recurring_key).await;
     assert_eq!(fixture.parked_count().await, events as f64);
@@ -121,7 +121,7 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     Costs { live_cpu_micros, parked_cpu_micros, drain_rate, memory }
 }
 
-/// Commits `events` events for the topic that can reject them, and waits until they are confirmed.
+/// Commits `events` events for `FAULTY_DESTINATION`, and waits until they are confirmed.
 /// `key` is an SQL expression of the transaction's number `i`, and of the row's number within it,
 /// `generate_series`.
 async fn write(fixture: &ParkingFixture<'_>, events: u64, key: &str) {

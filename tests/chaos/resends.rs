@@ -92,7 +92,6 @@ impl Walk<'_> {
     }
 
     fn has_unfinished_resend(&self) -> Result<bool> {
-        // This selects the slots with a resend that was requested and has not ended.
         let sql = "SELECT slot FROM pgoutbox.relay WHERE resend ? 'asked_at' AND resend ->> 'ended_at' IS NULL";
         let resending_slots = self.sql.rows(sql)?.concat();
         let mut live_slots = self.live_relays().into_iter().flat_map(|relay| self.slots(relay));
@@ -118,8 +117,8 @@ impl Walk<'_> {
         subjects
     }
 
-    /// Fails if a relay has listed a key or a table although nothing has disturbed the resend in
-    /// that way.
+    /// Fails if a relay lists a key or a table as incomplete, and no disturbance explains the
+    /// entry's cause. For example, the cause `rerouted` requires a change of the routes.
     pub fn check_incomplete_lists(&mut self) -> Result {
         // Skip the check if the walk also runs an earlier release (`old_binary`). That release
         // keeps no such list, and can leave an unfinished resend to the current release
@@ -172,8 +171,8 @@ impl Walk<'_> {
             current.insert(Disturbance::SinkFailure);
         }
 
-        // A resend can pass between an instance with an outdated configuration and one with the
-        // current one.
+        // An outdated configuration is a disturbance too, because an instance can take over a
+        // resend that began with other routes or tables.
         let tables_of = |config: &Value| config["source"]["postgres"]["tables"].clone();
         for instance in &self.relays[relay].instances {
             if instance.config["routes"] != config["routes"] {
@@ -204,7 +203,6 @@ impl Walk<'_> {
             relay.incomplete.record_disturbance(Disturbance::TableChange);
         }
         relay.resend_setup = setup;
-        // The current disturbances count as lasting until the next call.
         relay.incomplete.sample(current, OffsetDateTime::now_utc());
     }
 

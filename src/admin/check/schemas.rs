@@ -13,7 +13,6 @@ use crate::routing::{Routed, Router, SCHEMA_CODES};
 
 /// The label under which the findings are printed. It is not a subject of a schema registry.
 const SUBJECT: &str = "schemas";
-/// How many distinct schema violations are reported.
 const MAX_REPORTED_VIOLATIONS: usize = 5;
 
 /// Reports the loaded schema versions, and the rows that violate them. `recent` is the result of
@@ -48,8 +47,10 @@ pub(super) async fn check(
     findings
 }
 
-/// Reports the rules that a Confluent registry stores with the loaded schemas, such as those for
-/// encryption, which the relay cannot apply. A rule that holds back events is an error.
+/// Reports the rules that a Confluent registry stores with the loaded schemas, because the relay
+/// does not apply them. Most are only warnings. An encryption rule is an error if a route names its
+/// subject explicitly, because the relay then rejects those events instead of sending them
+/// unencrypted.
 pub(super) fn rule_findings(loaded: &registry::LoadedSchemas) -> Vec<Finding> {
     let holds = loaded.holds.iter().map(|hold| Finding::from_failure(SUBJECT, hold));
     let warnings = loaded.rule_warnings.iter().map(|warning| Finding::warning(SUBJECT, warning));

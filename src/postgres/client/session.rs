@@ -235,7 +235,6 @@ impl SqlSession {
         timed_out
     }
 
-    /// Converts the `error` of the statement `sql` into a [`Failure`].
     fn query_failure(&self, doing: &str, sql: &str, error: &Error) -> Failure {
         // "Connection closed" says little, so prefer a reason that the client has recorded, such as
         // a failover. Unlike the server's reasons, those have no SQLSTATE.
@@ -291,7 +290,7 @@ impl SqlSession {
         self.await_response(doing, sql, rows).await
     }
 
-    /// Like [`query`](Self::query), but an `ORDER BY` follows an index wherever one has that order.
+    /// Like [`query`](Self::query), but makes the planner use an index for `ORDER BY` if it can.
     /// With outdated statistics, the planner would otherwise sort all remaining rows for each
     /// page. An open transaction keeps its own planner settings.
     pub async fn query_in_index_order(

@@ -45,8 +45,7 @@ impl StoredPauses {
         let now = Timestamp::from_micros(row.get(1));
 
         let parsed = ExtraRowSnapshot::<Pauses>::new(row.get(0)).parse().map_err(|error| {
-            // An extra row has its content in the column `polled`, so clearing that column removes
-            // all pauses.
+            // The column `polled` holds the pauses, so clearing it removes them all.
             let name = &pause_row.name_sql;
             Failure::fixable(READING).cause(error).fix(format!(
                 "resume every sink: `UPDATE pgoutbox.relay SET polled = NULL WHERE slot = {name}`"
@@ -68,8 +67,8 @@ impl StoredPauses {
 
     /// Stores the locked pauses under a new revision, which it returns.
     pub async fn commit(mut self, session: &SqlSession, set: &str) -> Result<u64, Failure> {
-        // A failover can lose the latest revisions. A revision is therefore at least the current
-        // time in milliseconds, so that none that a relay has already applied is reused.
+        // A revision must never be reused, because a relay may have applied it already. A failover
+        // can lose the latest revisions, so each is at least the current time in milliseconds.
         let now_millis = self.now.as_micros().unsigned_abs() / 1000;
         self.pauses.revision = now_millis.max(self.pauses.revision.saturating_add(1));
 

@@ -56,8 +56,8 @@ pub(crate) fn deduplicated_texts(records: &[Record]) -> Vec<&str> {
         .collect()
 }
 
-/// Reads all topics whose names have a given prefix from their beginning, including those that are
-/// created later.
+/// Reads all topics with a given prefix, including those that are created later. It starts at
+/// offset 0.
 ///
 /// Reading blocks the test's thread, but the tasks that the test has spawned keep running.
 pub(crate) struct Reader {

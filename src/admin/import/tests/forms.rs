@@ -1,10 +1,9 @@
 //! Tests that `pgoutbox import` finds a connector in every supported file format, and handles files
 //! with several or none.
 //!
-//! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`. It has
-//! nine options, of which the first is `connector.class`. It sets `plugin.name` to `pgoutput`, and
-//! has no name, so the relay is named after its `topic.prefix`, `shop`. `connector_json` formats
-//! them as a JSON object, with one option per line.
+//! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`. It sets
+//! `plugin.name` to `pgoutput`, and has no name, so the relay is named after its `topic.prefix`,
+//! `shop`. `connector_json` formats this connector as a JSON object, with one option per line.
 
 use super::*;
 

@@ -196,16 +196,14 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
     };
     let has_own_oid = table.member_oids.contains(&oid);
     // A table without an entry of its own is a partition or child that is read through its parent.
-    // Its receipts are stored under another of the relay's tables, so those cannot be ruled
-    // out.
+    // Its receipts are stored under that parent, so no other table can be ruled out.
     let is_read_through_parent = || state.entry(table.oid).is_none();
     // If `table` is a detached partition, the receipts of its earlier rows are stored under its
     // former parent, and must be accepted.
     //
-    // Callers also ask whether a parked event belongs to `table`, and then pass OID 0. A parked
-    // event of the former parent is not accepted. Such an event stores no oversized values, but
-    // reads them from its row through the parent, which no longer has that row. So the event
-    // cannot stand in for the row, and retention must keep the row.
+    // The audit also calls this for parked events, with OID 0, because retention may delete a row
+    // whose event is parked. An event of the former parent must not allow that deletion. It reads
+    // its oversized values from the row through the parent, which no longer has the row.
     let is_former_parent = || oid != 0 && state.was_partition_of(table, oid, name);
     // A matching name is not enough if the OID is that of a retired table, whose name `table` has
     // merely reused.

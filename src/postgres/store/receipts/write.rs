@@ -1,4 +1,4 @@
-//! Inserts batches of receipts into `pgoutbox.receipts`, one per row, and deletes expired ones.
+//! Inserts batches of receipts into `pgoutbox.receipts`, and deletes expired ones.
 //!
 //! Unlike the relay's other writes, these do not check that the session still owns the relay,
 //! because a receipt is true either way.
@@ -57,9 +57,9 @@ pub async fn insert(
     session.execute(ERROR_CONTEXT, WRITE_LIMITS, &sql).await
 }
 
-/// Deletes the oldest batches of one table, as far as they were written before `before` and all
-/// their events were created before it. Returns whether it reached [`MAX_BATCHES_PER_DELETE`], so
-/// that more may remain.
+/// Deletes the oldest expired batches of `source`. A batch has expired if `before` is later than
+/// its write and the creation of all its events. Returns true if the deletion reached
+/// [`MAX_BATCHES_PER_DELETE`], so more may remain.
 pub async fn expire(
     session: &SqlSession,
     source: &ReceiptSource,
@@ -76,7 +76,7 @@ pub async fn expire(
     Ok(rows.first().and_then(|row| row.get(0)) == Some("t"))
 }
 
-/// Returns a receipt horizon that every row committed so far precedes.
+/// Returns a [`ReceiptHorizon`] that lies after all rows committed so far.
 pub async fn current_receipt_horizon(session: &SqlSession) -> Result<ReceiptHorizon, Failure> {
     let context = "reading a snapshot";
     session

@@ -171,8 +171,8 @@ async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
     // The default route sends each aggregate type to its own topic.
     let settings = Settings::new(&history.database, &history.topics);
     history.init(&settings);
-    // The 60 payments up to event 70 are lost with their topic. The orders between them and the
-    // later payment are not. `write_and_relay` adds an order, and delivers all pending events.
+    // The 60 payments up to event 70 are lost with their topic. Payment 72 and all orders survive.
+    // `write_and_relay` adds an order, and delivers all pending events.
     history.write("payment", 1..=30).await;
     history.write("order", 31..=40).await;
     history.write("payment", 41..=70).await;
