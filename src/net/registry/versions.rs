@@ -98,8 +98,8 @@ impl<'a> VersionSource<'a> {
         }
     }
 
-    /// Returns whether an encryption rule holds the route's events. `json_schema` writes no schema
-    /// ID, so it never does.
+    /// Returns whether an encryption rule would hold the route's events. That is never so for
+    /// `json_schema`, which writes no schema ID.
     pub(super) fn enforces_encryption_rules(self) -> bool {
         match self.kind {
             SchemaKind::Avro(config) => config.enforces_encryption_rules(),
@@ -272,9 +272,9 @@ impl<'a> VersionSource<'a> {
     /// Fetches the earlier versions with which `latest` is backward or forward compatible. A JSON
     /// Schema has no fallbacks.
     ///
-    /// Under forward compatibility, producers are upgraded before consumers. While an application
-    /// writes the earlier format, its consumers therefore still read it, even if `latest`
-    /// cannot.
+    /// Forward compatibility is enough, because producers are then upgraded before consumers. So
+    /// while the application still writes an earlier format, its consumers can still read that
+    /// format.
     async fn fetch_fallbacks(self, latest: &SchemaVersion) -> Result<Vec<SchemaVersion>, Failure> {
         let Some(newest) = latest.avro() else { return Ok(Vec::new()) };
         // Version numbers begin at 1, so the bound 0 excludes none.

@@ -2,9 +2,9 @@
 //! parked queues.
 //!
 //! A *copy* is a parked event whose row is about to be read from its table. Copies are removed,
-//! because an earlier row of the same key would otherwise queue behind them. While a backfill
-//! replaces a slot, some copies are kept to preserve their commit order, and the backfill omits
-//! their rows instead.
+//! because an earlier row of the same key would otherwise queue behind them. After a slot was
+//! lost, some copies are kept to preserve their commit order, and the backfill omits their rows
+//! instead.
 //!
 //! If the comparison fails for a table, the session neither reads the table nor retries its parked
 //! events. It does not know whether a key's rows or its parked events are older, so sending either
@@ -51,7 +51,7 @@ pub struct UncomparedTables {
 }
 
 impl UncomparedTables {
-    /// Removes the copies of every table that has parked events, and returns the tables for which
+    /// Removes the parked events whose rows will be read again, and returns the tables for which
     /// that failed.
     pub(super) async fn remove_parked_copies(
         session: &SqlSession,
@@ -173,8 +173,7 @@ async fn can_compare_any(
 /// Removes the copies of one table's rows. A dry run fails for the same reasons, but removes
 /// nothing.
 ///
-/// Returns a filter that recognizes the kept copies if the table's backfill replaces a slot, and
-/// `None` otherwise.
+/// If copies are kept after a lost slot, this returns a filter that recognizes them.
 async fn remove_copies_of_table(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -228,8 +227,7 @@ async fn remove_copies_of_table(
     // settled.
     let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending_sql(table));
 
-    // While a backfill replaces a lost slot, the copies before this LSN are kept. Otherwise it is
-    // `None`.
+    // During the backfill after a lost slot, the copies before this LSN are kept.
     let kept_before = state.parked_kept_before(source, &plan);
     holder
         .remove_copies(session, table, &condition, repeated_from, kept_before, is_dry_run)

@@ -211,8 +211,9 @@ fn is_own_frame(line: &str) -> bool {
 /// Whether a context line describes a function, and does not merely quote data that mentions a
 /// language.
 ///
-/// Translations put words before the language's name. Data follows a line number or a quotation
-/// mark, as in `JSON data, line 1: …` and `SQL statement "…"`.
+/// The language must be named before the first digit or quotation mark, because data follows those,
+/// as in `JSON data, line 1: …` and `SQL statement "…"`. The name need not begin the line, because
+/// translations put words before it.
 fn is_function_frame(line: &str) -> bool {
     let introduces_data = |c: char| c.is_ascii_digit() || QUOTES.contains(&c);
     let before_data = line.split(introduces_data).next().unwrap_or_default();
@@ -246,8 +247,7 @@ mod tests {
             ("54000", r#"value is too big in tsquery: "alice""#, Nothing, Nothing),
             ("38000", "alice", Nothing, Nothing),
             ("23505", r#"duplicate key value violates "key""#, MessageOnly, MessageOnly),
-            // The next two are shown for the stream, where their codes do not come from an
-            // expression that sees rows, so that `alice` cannot be row data.
+            // The stream shows the next two, because it never quotes a row with these codes.
             ("42704", "Rolle »alice« existiert nicht", Nothing, Everything),
             ("XX000", "parse error at alice", Nothing, Everything),
             ("42P01", r#"relation "public.outbox" does not exist"#, Everything, Everything),

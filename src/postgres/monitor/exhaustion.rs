@@ -4,8 +4,8 @@
 //! The relay's slot, the oldest other slot and the archiver each retain WAL from their own position
 //! on. `max_slot_wal_keep_size` limits the slots. In addition, parking releases the relay's slot
 //! once its lag exceeds the WAL budget. The parking *headroom* is how many more bytes of WAL the
-//! server can write before their events fill the parking table. It is `None` if parking cannot
-//! release the slot.
+//! server can write before the parking table is full. It is `None` if parking cannot release the
+//! slot.
 
 use std::time::Duration;
 
@@ -130,7 +130,6 @@ impl ExhaustionForecaster {
             false => self.seconds_until_slot_fills(report, slot.safe_wal_size?, budget),
         });
 
-        // The remaining forecast is for the WAL volume.
         let Some(VolumeUsage { wal, free }) = volume else { return };
         let room = i64::try_from(free).unwrap_or(i64::MAX);
         // A slot can fill the volume only if the server does not invalidate it first. The server

@@ -92,7 +92,6 @@ struct StoreWorker {
     durability: DurabilityChecks,
 }
 
-/// What the worker does next.
 enum Task {
     Job(StoreJob),
     CheckDurability,
@@ -276,9 +275,8 @@ impl StoreWorker {
             let removed = async {
                 let session = self.session.get().await?;
                 if let Some(writer) = &self.receipts {
-                    // The audit accepts a row in `pgoutbox.parked` in place of a receipt. If
-                    // receipts were recently lost, this call therefore exempts
-                    // the events from the audit before their rows disappear.
+                    // Exempt these events from the audit if a failed write may have discarded their
+                    // receipts. Until now, their rows in `pgoutbox.parked` have satisfied it.
                     writer.before_removal(session, places).await?;
                 }
                 // Dead letters come first. Otherwise a crash could leave them queued, to be retried
@@ -292,8 +290,8 @@ impl StoreWorker {
                 Ok(position) => {
                     sabotage::abort_if_active(Fault::DieAfterReturn);
                     if let Some(writer) = &mut self.receipts {
-                        // Count this removal, because only the first few after a loss of receipts
-                        // need the exemption above.
+                        // The writer counts removals to know when to stop exempting events. Its
+                        // constant `AFFECTED_REMOVALS` explains why.
                         writer.after_removal();
                     }
                     return StoreAnswer::Removed {

@@ -23,7 +23,6 @@ use crate::net::password::jwt_expiry;
 use crate::net::{aws, command};
 use crate::primitives::failure::Failure;
 
-/// The configuration key of the command that prints a token, for error messages.
 const COMMAND_KEY: &str = "token_command";
 
 /// The assumed lifetime of a token that has neither `expires_in` nor an `exp` claim.
@@ -119,6 +118,9 @@ impl Token {
 
     /// Makes `client` use this token for its future logins. If librdkafka refuses the token, this
     /// logs a warning.
+    ///
+    /// It calls librdkafka directly, because the `rdkafka` crate can neither give a token to an
+    /// admin client nor send SASL extensions.
     #[expect(
         unsafe_code,
         reason = "rdkafka has no safe way for its admin clients, nor for extensions"

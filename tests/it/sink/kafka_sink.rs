@@ -111,8 +111,7 @@ async fn run_with_random_rejections(seed: u64) {
     let topic = size_limited_topic(&broker, 3).await;
     let config = if seed.is_multiple_of(2) { broker.sink_config() } else { lz4_config(&broker) };
     let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
-    // Park each rejected event with the later events of its key. `run_until_settled` does not wait
-    // for parked events.
+    // This only makes the default explicit. `run_until_settled` does not wait for parked events.
     driver.policy = Policy::Park;
 
     let mut random = seeded_generator(seed);
@@ -281,7 +280,6 @@ fn seeded_generator(seed: u64) -> impl FnMut() -> u64 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        // Return only the upper 53 bits.
         state >> 11
     }
 }

@@ -136,8 +136,8 @@ async fn wait_listed(settings: &Settings, count: usize) {
         .await;
 }
 
-/// Waits until the page shows `error`, and asserts that it does so only once. The collapsed output
-/// of `pgoutbox status` is not searched.
+/// Waits until the page shows `error`, and asserts that it does so only once. The page ends with
+/// the full output of `pgoutbox status`, which does not count.
 async fn assert_appears_once(browser: &mut Browser, error: &str) {
     let page = wait_until(error, async || {
         let page = texts_of(browser, "main > section:not([hidden])").await.join("\n");

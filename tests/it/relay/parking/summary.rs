@@ -64,8 +64,8 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     }
 
     // The web UI shows the same totals, and does not offer the text from event 1 as a command. Its
-    // headline, `#sentence`, is about the 26 events of `order/a`, so event 1 is the one with
-    // another cause.
+    // headline, `#sentence`, names the most frequent cause, which is the size limit. It counts
+    // event 1 under "other causes".
     let mut browser = open_web_ui(settings).await;
     let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;

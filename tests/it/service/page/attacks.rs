@@ -72,8 +72,7 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
             "{}",
             403,
         ),
-        // This is a CORS preflight request, with which a browser asks whether it may send a
-        // cross-origin request.
+        // With a preflight, a browser asks whether it may send a cross-origin request.
         ("a CORS preflight", "OPTIONS /parked", &[LOCAL_HOST, foreign_origin], "", 405),
         ("a header in the path", "GET /%0d%0aSet-Cookie:%20a=b", &[LOCAL_HOST], "", 404),
         ("the page itself", "GET /page.json", &[LOCAL_HOST], "", 200),
@@ -178,13 +177,13 @@ async fn a_configured_token_is_required_to_view_the_page() {
         );
     }
 
-    // In the web UI, `#question` is the dialog, and `#happened` lists the recent activity.
+    // In the web UI, `#question` is the dialog.
     let mut browser = Browser::start().await;
     browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#question", &["Token required"]).await;
     browser.type_text("open-barley").await;
     // Returning to the tab causes another refused request, which must not erase the typed text.
-    // The script wraps `Response.json`, to read the field only after the page has that response.
+    // The script wraps `Response.json` to wait for that refusal, and then reads the dialog's input.
     let text_after_returning = "new Promise((resolve) => {
         const readBody = Response.prototype.json;
         const report = () => resolve(document.querySelector('#question input').value);
