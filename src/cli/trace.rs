@@ -143,8 +143,7 @@ impl TraceArgs {
     }
 }
 
-/// Whether any instance behind `client` is a standby, which forwards requests to the active
-/// instance.
+/// Whether `client` reaches a standby, that is, an instance which lists another one as active.
 async fn forwards_requests(client: &RelayClient) -> bool {
     let statuses = timeout(RELAY_TIMEOUT, client.statuses()).await.unwrap_or_default();
     statuses.iter().any(|status| status.instances.iter().any(|it| it.is_active && !it.is_this))
@@ -175,7 +174,6 @@ async fn delay_lines(client: &RelayClient) -> Option<Vec<StatusLine>> {
     })
 }
 
-/// Formats one traced event for a terminal.
 fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
     let table_suffix = event.table.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
     // A receipt or a parked copy can name the event's table even after its row was deleted.
@@ -203,7 +201,6 @@ fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
     lines
 }
 
-/// Formats the key, headers and value of a record that was read back from Kafka.
 fn record_lines(record: &StoredRecord) -> Vec<StatusLine> {
     let StoredRecord { key, headers, value, is_base64, decoded_key, decoded_value } = record;
     let show_raw = |value: &Option<String>| match value {

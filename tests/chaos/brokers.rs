@@ -169,9 +169,9 @@ impl Destination {
     }
 
     fn create_nats_stream(name: String) -> Self {
-        // The argument is added to the server's configuration file. `streams` is a client for the
-        // server's JetStream API.
-        let server = NatsServer::start("max_payload: 8MB");
+        let extra_server_config = "max_payload: 8MB";
+        let server = NatsServer::start(extra_server_config);
+        // `streams` is a client for the server's JetStream API.
         let (proxy, streams) =
             RUNTIME.block_on(async { (Proxy::start(server.port).await, server.streams().await) });
         // The stream's name is also its subject.

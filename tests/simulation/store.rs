@@ -73,8 +73,8 @@ impl MemoryStore {
         has_changed
     }
 
-    /// Removes the rows that a backfill parked from its `cursor` on, because it will read them
-    /// again. Skipped rows stay. All rows of one backfill have the same commit LSN.
+    /// Removes a backfill's rows at or after `cursor`, because the backfill will read them again.
+    /// Skipped rows stay. All rows of one backfill have the same commit LSN.
     pub fn remove_backfilled_from(&mut self, cursor: Place) {
         self.rows.retain(|place, row| {
             let is_read_again = place.commit_lsn == cursor.commit_lsn && *place >= cursor;
@@ -94,8 +94,8 @@ impl MemoryStore {
         lease.epoch == self.epoch
     }
 
-    /// Runs `job` and returns its answer. Only the job that records a rejection has none, because
-    /// it is best effort.
+    /// Runs `job` and returns its answer. Returns `None` for `RecordRejection`, which is best
+    /// effort.
     pub fn execute(
         &mut self,
         lease: Lease,
@@ -306,8 +306,8 @@ pub fn receipt_key(id: usize) -> ReceiptKey {
 }
 
 /// Returns whether `job` commits a write. An operator's retry writes only if it names event IDs,
-/// because only then does it return dead or skipped rows to the state `Parked`. `Locate` is not
-/// listed, because the core answers that request without the store.
+/// because only then does it return dead or skipped rows to the state `Parked`. `Locate` never
+/// gets here, because the core answers that request itself.
 pub fn is_write(job: &StoreJob) -> bool {
     match job {
         StoreJob::Load(..)

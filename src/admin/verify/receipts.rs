@@ -1,8 +1,8 @@
 //! Consults the receipts of processed events that have no record, before `pgoutbox verify` reports
 //! them as missing.
 //!
-//! An event was *handled* by an earlier configuration only if a receipt names another destination,
-//! and none names the current topic.
+//! Such an event counts as *handled* by an earlier configuration, instead of as missing, only if a
+//! receipt names another destination and no receipt names the current topic.
 //!
 //! The events are taken in batches, and the receipts are read page by page for each batch, so
 //! memory does not grow with the number of either.
@@ -124,8 +124,7 @@ impl Comparison<'_> {
         let is_wanted = |key: ReceiptKey| wanted.contains_key(&key.id);
         let mut dispositions = HashSet::new();
 
-        // A table that was renamed or recreated has receipts under several names or OIDs, its
-        // receipt sources.
+        // A table that was renamed or recreated has receipts under several names or OIDs.
         for source in &table.receipt_sources {
             // Each row of `pgoutbox.receipts` stores a batch of receipts. `after` is the position
             // of the last row that was read.
@@ -171,7 +170,6 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Sets each event's [`Evidence`] from its deciding receipt.
     async fn apply_receipts(&mut self, receipts: &DecidingReceipts) -> Result<(), Failure> {
         // A receipt with a Kafka offset must be checked against its topic, so collect those by
         // topic.
@@ -228,8 +226,8 @@ impl Comparison<'_> {
 
     /// Judges an event by what the topic has at the offset in its receipt.
     ///
-    /// A receipt for an earlier route's topic is trusted unless that topic contradicts it, which
-    /// only [`RecordState::Lost`] does.
+    /// If the receipt names an earlier route's topic, the event counts as handled unless `state` is
+    /// [`RecordState::Lost`].
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
         let is_current_topic = receipt.precedence == ReceiptPrecedence::CurrentTopic;
         // If the receipt may come from another Kafka cluster than the one that was read, an absent

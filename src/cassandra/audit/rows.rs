@@ -88,8 +88,7 @@ impl<'a> GroupRecords<'a> {
         let mut reader = MergeReader::new(self.outbox, &bucket.topic, Projection::Offsets);
         let whole_bucket =
             BucketRange { bucket: bucket.to_bucket(), after: Offset::MIN, until: Offset::MAX };
-        // The reader takes a hint about the minute of most offsets, which is unknown for a stray
-        // bucket.
+        // The name of a stray bucket does not tell when its rows were written.
         let likely_minute = None;
         reader.open([whole_bucket], likely_minute);
 
@@ -126,10 +125,10 @@ impl<'a> GroupRecords<'a> {
         let start = self.starts.get(&bucket.topic).filter(|start| offset > start.floor(partition));
         let Some((start, minute)) = start.zip(self.minute_of_bucket(bucket)) else {
             // The group has not begun to read the topic, the row is at or below the floor, or its
-            // bucket is not named after a minute. The relay's progress then says
-            // nothing about the row. A row in the bucket that its offset calls for is assumed to be
-            // found by whoever consumes the topic. No consumer looks in any other
-            // bucket, so a row there counts as unread unless it is logged.
+            // bucket is not named after a minute. The relay's progress then says nothing about the
+            // row. If the row is in the right bucket for its offset, assume that the topic's
+            // consumer finds it. No consumer looks in any other bucket, so a row there counts as
+            // unread unless it is logged.
             return is_in_expected_bucket(&config.buckets, &bucket.bucket, offset);
         };
 

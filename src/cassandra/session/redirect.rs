@@ -14,9 +14,8 @@
 //! | `Failed` | It is submitted again, until it runs out of retries |
 //! | `Withheld` | It is submitted again. It has not failed itself, but had to wait, for example behind a failed event of its key |
 //!
-//! Keys are the hashes of ordering keys. A key has *begun* once one of its events is acknowledged.
-//! It is *omitted* if its remaining events are not sent. `ResendProgress::stopped` counts the keys
-//! that this leaves incomplete.
+//! This module identifies an ordering key by its hash. A key has *begun* once one of its events is
+//! acknowledged. It is *omitted* if its remaining events are not sent.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -214,7 +213,7 @@ impl Redirect {
 
 impl RedirectedKeys {
     /// Counts the results of a finished attempt, and leaves in `page` the events to submit again.
-    /// For each key, these start at its first event that needs a retry. Returns the last
+    /// If an event needs a retry, the later events of its key stay with it. Returns the last
     /// failure that calls for a retry, if there is one.
     fn apply_results(&mut self, page: &mut RedirectedPage) -> Option<Failure> {
         let results = std::mem::take(&mut page.results);
@@ -316,7 +315,6 @@ impl RedirectedKeys {
             progress.stopped += 1;
         }
         if !has_failed {
-            // This counts the keys that are omitted because they have parked events.
             progress.left_out += 1;
         }
 

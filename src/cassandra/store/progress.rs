@@ -34,8 +34,8 @@ pub struct TopicProgress {
     pub sweeps: Vec<Sweep>,
     /// An unscheduled sweep, such as one that retention has requested.
     pub extra: Sweep,
-    /// The time of the last request for a sweep that was added to `extra`, so that no request is
-    /// added twice.
+    /// When the latest requested sweep was asked for. This time identifies the request, so that
+    /// `extra` takes it on only once.
     pub requested_at: Timestamp,
 }
 
@@ -86,8 +86,7 @@ pub struct ResendProgress {
     /// of the key kept failing, and `false` if the key has parked events.
     pub omitted_keys: Vec<(u64, bool)>,
     /// The hashes of the keys whose latest event was rejected after an earlier one was sent. These
-    /// keys currently end on an old event, so the `resend` command adds them to `stopped` when
-    /// it reports the incomplete keys.
+    /// keys currently end on an old event, so the `resend` command reports them as incomplete too.
     pub rejected_keys: BTreeSet<u64>,
 }
 

@@ -94,8 +94,8 @@ pub async fn record_takeover(
         );
     }
     if own.kind == DeploymentKind::Trial {
-        // Keep the stored kind of deployment. If a trial marked another relay as a trial, `drop
-        // --trial` would remove that relay.
+        // Keep the stored kind, so that `drop --trial` never removes a configured relay that a
+        // trial has taken over.
         own = own.after_takeover_from(&stored.deployment(session).await?);
     }
     state.registry_mut().deployment = Some(own);
@@ -110,8 +110,8 @@ pub async fn replaces_printing_trial(
 ) -> Result<bool, Failure> {
     // The positions of a state that was restored from a dump mean nothing in this database.
     let is_from_dump = !stored.is_trusted;
-    // An earlier release does not update this state, so after one has run, the recorded deployment
-    // may be out of date.
+    // After a downgrade, the recorded deployment may be out of date, because an earlier release
+    // does not update it.
     let is_outdated_by_rollback = stored.current_state().is_none();
     if is_from_dump || is_outdated_by_rollback || !Deployment::of(config).delivers() {
         return Ok(false);

@@ -119,12 +119,13 @@ async fn a_failing_alert_receiver_is_a_problem_until_it_recovers() {
     relay.wait_status("the receiver to recover", has_recovered).await;
 }
 
+/// One event's key contains U+202E, the right-to-left override. The web UI must escape it, or the
+/// text after the key would be displayed backwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_of_two_causes_is_stated_once_and_a_key_cannot_reverse_text() {
     let (database, _topics, settings) = init_kafka_relay("causes").await;
     let mut relay = Relay::streaming(&settings).await;
-    // U+202E, the right-to-left override, would reverse the text after this key unless it is
-    // escaped. The second event is parked for another cause: its topic name is illegal.
+    // The first event is too large, and the second has an illegal topic name.
     insert_large_event(&database, "a\u{202e}b").await;
     database.insert("no topic", "c", 2).await;
     let status = relay.wait_status("two parked events", |it| it["parked"]["events"] == 2).await;
@@ -164,7 +165,8 @@ async fn a_migration_that_locks_a_polled_table_needs_no_operator() {
     migration.run("BEGIN; LOCK TABLE outbox").await;
 
     let status = wait_until("polling to be suspended", async || {
-        // The poller reads the locked table only after some other transaction has ended.
+        // Commit an empty transaction, because the poller reads no table while the database is
+        // idle.
         outbox.database.sql().run("SELECT txid_current()").await;
         relay.status().await.filter(|it| it["monitor"]["gaps"][0].is_object())
     })
@@ -235,7 +237,7 @@ async fn open_web_ui(settings: &Settings) -> Browser {
     browser
 }
 
-/// Four samples span more time than the monitor needs to report a stall.
+/// Waits until the relay has measured its slot four times, which is long enough to detect a stall.
 async fn assert_no_problem_in_four_samples(relay: &mut Relay) {
     let mut sampled_at = Value::Null;
     for _ in 0..4 {

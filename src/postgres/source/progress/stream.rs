@@ -108,9 +108,9 @@ impl StreamState {
     /// further may be read.
     pub fn admit_transaction(&mut self, commit_lsn: Lsn, now: impl FnOnce() -> Instant) -> bool {
         let is_drained = self.permit.drain_end.is_some_and(|end| commit_lsn >= end);
-        // Everything before this transaction has been read, so its position can be confirmed like
-        // an idle one. The reader stays blocked.
         if is_drained {
+            // The reader stops before this transaction. It has read everything earlier, so this
+            // position can be confirmed like an idle one.
             self.note_idle(commit_lsn);
             self.report.blocked_since = Some(now());
         }
@@ -156,17 +156,17 @@ impl StreamState {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<(u32, GapStage)> {
-        // `closed_gaps` has each table's latest backfill, while the slot may stream its rows again.
         let backfill = self.permit.closed_gaps.get(&relation)?;
         // The stream has 32-bit transaction IDs, which the snapshot of the last check extends to 64
         // bits.
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
         let stage = backfill.next_stage(snapshot.widen_xid(transaction.xid))?;
-        // A rewind needs a row that may be sent: its table is not held, and it precedes the end of
-        // the overlap, but the core will not drop it as a duplicate. The core normally drops the
-        // events that the overlap contains. Once a key has been rewound, however, it sends all of
-        // that key's events, so that the newest comes last. Such keys may already exist if the
-        // backfill is *nested*, which means that it began within the overlap of an earlier one.
+        // A row can rewind its key only if it is sent, and was committed before `overlap.until`.
+        // From that position on, the slot repeats nothing that the backfill has settled.
+        //
+        // An event that the backfill has settled is normally not sent again. But once a key is
+        // rewound, the core sends all its events, so that the newest comes last. With `is_nested`,
+        // the key may already have been rewound after an earlier backfill.
         let may_be_sent = !self.permit.held.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
             && (backfill.is_nested || !self.overlap.contains(event));
@@ -218,8 +218,8 @@ impl StreamState {
         })
     }
 
-    /// Handles an admitted row, and returns the change for the core. Returns `None` if its event is
-    /// already skipped or dead.
+    /// Handles an admitted row, and returns the change for the core. Returns `None` if a backfill
+    /// has already read the row, and its event was then skipped or became a dead letter.
     pub fn on_insert(
         &mut self,
         relation: u32,
@@ -293,14 +293,12 @@ mod tests {
     const IN_TRANSACTION: bool = true;
     const BETWEEN_TRANSACTIONS: bool = false;
 
-    /// Returns the stream of a session that stores its state and is not a drain.
     fn stream() -> StreamState {
         let has_state = true;
         let drain_end = None;
         StreamState::new(Lsn::ZERO, Protocol::V1, Arc::new(Permit::new(has_state, drain_end)))
     }
 
-    /// Lets a test edit the permit as the tracker would.
     fn permit(stream: &mut StreamState) -> &mut Permit {
         Arc::make_mut(&mut stream.permit)
     }

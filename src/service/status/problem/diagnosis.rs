@@ -72,8 +72,6 @@ impl<'a> Diagnosis<'a> {
         let Some(metric) = M::from_name(&alert.metric) else { return };
         let relation = MetricDefinition::of(metric).relation;
         let subject = Some(metric.name().to_owned());
-        // Parse the alert's severity from its name. Any other name than these two counts as a
-        // warning.
         let severity = [Severity::Critical, Severity::Info]
             .into_iter()
             .find(|severity| severity.name() == alert.severity)
@@ -140,8 +138,10 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    /// Returns the sinks that have begun to fail, and then the paused ones. A pause is only a
-    /// latent cause, so that an alert about its consequences is listed as a problem of its own.
+    /// Returns the sinks that have begun to fail, and then the paused ones.
+    ///
+    /// Pauses are found here instead of through `Relation::causes`, so that `status` lists an alert
+    /// about a pause's consequences separately, and not under the pause.
     fn failing_or_paused_sinks(&self, metric: M) -> Vec<Problem> {
         let sinks = unpaused_sinks(self.relay).filter(|sink| concerns_sink(metric, sink));
         let pauses = self.related_problems(metric, &[Kind::Paused]);
@@ -167,9 +167,8 @@ impl<'a> Diagnosis<'a> {
         indexes
     }
 
-    /// Whether `problem`, whose kind is among the possible causes of `metric`, applies to it. That
-    /// is always so, except that the outage or pause of a sink applies only if the metric
-    /// counts that sink. The `subject` of such a problem is the sink's name.
+    /// Returns `false` for the outage or pause of a sink that does not contribute to `metric`. The
+    /// `subject` of such a problem is the sink's name.
     fn concerns_problem(&self, metric: M, problem: &Problem) -> bool {
         let name = problem.subject.as_deref().unwrap_or_default();
         match problem.kind {

@@ -25,8 +25,8 @@ async fn a_reload_is_refused_until_its_role_may_replicate(server: Server) {
     assert_reload_needs_printed_grant(&fixture, &relay).await;
 }
 
-/// The relay holds the only walsender, and is reloaded with a new role, which inherits all
-/// privileges of the old one except `REPLICATION`.
+/// The relay holds the only walsender, so a reload cannot try its new role's login. The reload must
+/// still be refused while that role lacks `REPLICATION`, which is not inherited, and then succeed.
 async fn a_reload_needs_no_spare_walsender(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_wal_senders", "1")]).await;
     let database = Database::create_on(&postgres.cluster(), "lastsender").await;
