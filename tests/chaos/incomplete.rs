@@ -92,8 +92,8 @@ impl Entry {
             Cancellation, Cleanup, Deletion, Parking, Rejection, RouteChange, SinkFailure,
             TableChange,
         };
-        // An entry without a key stands for a whole table. The relay lists a table as `rejected`
-        // if it changes after some of its resent rows were rejected.
+        // A whole table (no key) has the cause `rejected` if some of its resent rows were
+        // rejected, and the table then changed.
         match (self.cause.as_str(), self.subject.key.clone()) {
             ("canceled", _) => vec![Cancellation],
             ("rerouted", _) => vec![RouteChange],

@@ -2,8 +2,7 @@
 //! checks every step.
 //!
 //! The `observe_` methods record what has happened in `world.facts`, which the checks read. An
-//! action's `nth` selects one of its candidates, such as the messages in flight. A resend `is_open`
-//! until it ends.
+//! action's `nth` selects one of its candidates, such as the messages in flight.
 //!
 //! The submodules run the actions that are scenarios with their own checks: an outage of all
 //! destinations (`outage`), a catch-up in which no key may starve (`progress`), and a degraded
@@ -57,8 +56,7 @@ pub enum Exit {
 }
 
 pub struct Session<'a, 'h> {
-    /// The simulated clock, database and brokers, which outlive the session, and what the checks
-    /// know about them.
+    /// The state that outlives the session.
     pub world: &'a mut World<'h>,
     pub resender: Resender,
     core: Core<'a>,
@@ -117,6 +115,7 @@ impl<'a, 'h> Session<'a, 'h> {
     /// Applies actions until the session ends. Fails if a check is violated, or if the drain takes
     /// too long.
     pub fn run(mut self) -> Checked<Exit> {
+        // Tell the core which sinks are paused.
         self.pass_pauses();
         // The resender's first step gives the core the incomplete keys.
         self.run_resender(1)?;
@@ -135,7 +134,6 @@ impl<'a, 'h> Session<'a, 'h> {
             } else if self.world.is_healed() && self.unfinished_work().is_none() {
                 ensure!(Memory, self.window.reserved_bytes() == 0, "an idle core holds a buffer");
                 self.run_resender(MAX_RESEND_STEPS)?;
-                // Each key's newest event must be the last that its destination has received.
                 self.world.check_last_records()?;
                 return Ok(Exit::Drained);
             }
@@ -161,8 +159,8 @@ impl<'a, 'h> Session<'a, 'h> {
             Input::Batches(_) if self.core.is_looking_ahead() => MAX_BATCH,
             _ => 0,
         };
-        // A final batch arrives after the session has ended, only to advance the position. The core
-        // keeps none of its events.
+        // `finish` passes final batches after `run` has cleared `effects.end`. They only advance
+        // the position, so the core keeps none of their events.
         let is_final = matches!(input, Input::FinalBatch(_));
         let before = self.effects.confirm;
 
@@ -274,12 +272,12 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Outage(broker, events) => {
                 // `broker` itself stays up, but its topics become unavailable, and the other broker
                 // goes down.
-                let is_down = false;
-                self.run_outage(broker, events, is_down)?;
+                let is_broker_down = false;
+                self.run_outage(broker, events, is_broker_down)?;
             }
             // This outage continues until the retained WAL exceeds the budget.
-            Action::LongOutage(broker, events, is_down) => {
-                self.run_long_outage(broker, events, is_down)?;
+            Action::LongOutage(broker, events, is_broker_down) => {
+                self.run_long_outage(broker, events, is_broker_down)?;
             }
             Action::OtherWal(bytes) => self.world.wal.write_unrelated(bytes),
             Action::ExpectConfirmed => self.expect_confirmed()?,

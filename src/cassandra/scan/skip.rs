@@ -7,7 +7,7 @@
 //!   read per existing bucket.
 //!
 //! Either can be far cheaper, so over a long period the listing runs in the background while
-//! probing continues. The *stride* is the number of minutes that one step probes.
+//! probing continues. A *step* is one call of [`Skipper::step`], which probes several minutes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,9 +36,10 @@ const MAX_PROBES_WITHOUT_LISTING: u64 = 1_000_000;
 /// How long one step waits for the listing. It is short, because other topics are read between the
 /// steps.
 const LISTING_WAIT_PER_STEP: Duration = Duration::from_millis(20);
-/// The stride is divided by this when a probe is aborted or times out.
+/// [`Skipper::stride`] is divided by this when a probe times out, or a replica aborts it.
 const STRIDE_SHRINK_FACTOR: usize = 8;
 
+/// One scan's search for its next minute with rows.
 #[derive(Debug, Default)]
 pub(super) struct Skipper {
     /// How many minutes the next step probes. It doubles while they are empty. At zero, the scan
@@ -48,7 +49,6 @@ pub(super) struct Skipper {
     /// any.
     pub(super) listed_since: Option<Instant>,
     inventory: Option<Arc<Inventory>>,
-    /// The background task of the listing, while one is running.
     listing: JoinSet<Result<Arc<Inventory>, Failure>>,
     /// Decides whether a failed probe is worth repeating with fewer minutes, or indicates an
     /// outage.
@@ -118,7 +118,7 @@ impl Skipper {
             });
         let first_with_rows = minutes_with_rows.min();
         self.stride = if first_with_rows.is_some() { 0 } else { self.stride.saturating_mul(2) };
-        // The probes have succeeded, so reset the splitter's count of timeouts.
+        // Success resets the count of timeouts.
         self.splitter = ReadSplitter::default();
         Ok(first_with_rows.unwrap_or(end))
     }

@@ -3,8 +3,8 @@
 //!
 //! If a request appears to fail because of the environment's proxy, it is sent again over a direct
 //! connection. This keeps a deployment working that sets a proxy but omits an internal host from
-//! `NO_PROXY`. Such an omission goes unnoticed until an upgrade, because releases before 0.3.0
-//! ignore the proxy variables.
+//! `NO_PROXY`. Releases before 0.3.0 ignore the proxy variables, so an upgrade would otherwise
+//! break such a deployment.
 
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Response;

@@ -98,7 +98,6 @@ struct JoinedRows {
     format: u32,
     /// Whether `pgoutbox.relay` still has the OID that the relay row recorded, if it recorded one.
     is_home: bool,
-    /// The system identifier of the connected server.
     system: String,
     checkpoint: Option<String>,
     registry: Option<Box<RawValue>>,
@@ -162,8 +161,8 @@ impl StoredState {
         let state = self.state_assuming_trusted(catalog, config);
         let mut state = if self.is_trusted { state } else { state.for_logical_copy(catalog) };
 
-        // A status column that was renamed since the relay last ran still says which rows are
-        // processed.
+        // Follow a rename of the status column (`mark`), because that column still says which rows
+        // are processed.
         for table in catalog.tables.values() {
             if let Some(stored) = state.entry(table.oid).and_then(|entry| entry.mark.as_ref())
                 && !table.has_column(&stored.column)
@@ -184,7 +183,6 @@ impl StoredState {
         if let Some(state) = self.current_state() {
             return state.clone();
         }
-        // Convert the mirror to the current format.
         let mut state = self.row.import(catalog, config);
         let Some(before_downgrade) = &self.saved_state else { return state };
 
@@ -217,9 +215,9 @@ impl StoredState {
             let filter_columns = with_filter.filter_columns.clone();
             let name = stored_entry.name.clone();
 
-            // A table that was configured but had no entry yet still needed its first backfill,
-            // which the earlier release did not run. It gets no entry, so that it still
-            // counts as new. `matches` tests the name against the tables that were configured then.
+            // Keep a table new by giving it no entry, if it had none before the downgrade although
+            // it was already configured (`matches`). Such a table still needs its first backfill,
+            // which the earlier release did not run.
             if before_downgrade.entry(*oid).is_none() && before_downgrade.registry.matches(&name) {
                 continue;
             }
@@ -280,7 +278,8 @@ impl StoredState {
         progress_snapshots(&state).into_iter().any(|snapshot| self.is_foreign_snapshot(snapshot))
     }
 
-    /// Whether this server cannot have taken `snapshot` before the state was written.
+    /// Whether the stored `snapshot` must come from another server, because it covers transaction
+    /// IDs that this server had not reached when the state row was written here.
     fn is_foreign_snapshot(&self, snapshot: &PgSnapshot) -> bool {
         let now = &self.row.now;
         if snapshot.xmax > now.xmax {

@@ -43,8 +43,8 @@ on_every_sink!(
     a_rejected_event_parks_only_its_key_and_commands_work
 );
 
-// Only this test also runs on several partitions. The others compare the order of different keys,
-// which only a single partition keeps.
+// The test of outages also runs on several partitions. The test of a rejected event cannot, because
+// it compares the order of different keys.
 mod on_several_partitions {
     #[tokio::test(flavor = "multi_thread")]
     async fn nothing_is_lost_or_reordered_by_outages_and_crashes() {
@@ -65,8 +65,6 @@ enum Receiver {
 impl Receiver {
     /// Returns the number of every event received so far, in order of arrival.
     async fn received_numbers(&mut self) -> Vec<u32> {
-        // The HTTP and NATS readers can skip their first messages, but here they read from the
-        // start.
         let skipped_messages = 0;
         match self {
             Self::Kafka(topics) => Reader::new(topics)

@@ -33,9 +33,9 @@ impl Init<'_> {
         let session = self.context.session;
         let role = &self.context.settings.user;
         let access = ReceiptAccess::read(session, Some(role)).await?;
-        // `Denied` means that the tables exist, but the role lacks privileges. Even with receipts
-        // turned off, a relay's retention must read the receipts of other relays. So every
-        // relay needs access, unless it has no `slot` setting and thus no retention.
+        // Grant access to existing tables even with receipts turned off, because retention must
+        // read the receipts of other relays. A relay without the setting `slot` needs no access: it
+        // stores no state, so it runs no retention.
         let needs_access = access == ReceiptAccess::Denied && source.slot.is_some();
         let are_receipts_configured = schema::is_wanted(source);
         if !are_receipts_configured && !needs_access {

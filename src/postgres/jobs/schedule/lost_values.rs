@@ -104,9 +104,9 @@ impl ScheduleTable {
         columns.sort_unstable();
         let is_in_key =
             |name: &str| self.event_columns.iter().any(|it| it.name == name && it.is_in_key);
-        // `required` has the columns without which the rows cannot be sent as they are, because the
-        // outbox rejects NULL there. A key column is left out if the rows have a default in place
-        // of the lost value, because the outbox would accept that default.
+        // `required` has the columns that the operator must fill in, because the rows have NULL
+        // there and the outbox rejects it. In a key column, a default also counts as a lost value,
+        // but the outbox accepts that.
         let mut required = columns.clone();
         required.retain(|name| {
             outbox.rejects_null(name) && (!is_in_key(name) || self.is_null_if_lost(name))

@@ -187,6 +187,8 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     assert_eq!(fixture.delivery_history().await, [1, 2, 3, 1, 2]);
 }
 
+/// A starting session compares its parked events with the outbox, to find those whose rows it will
+/// read again. If that fails, it stops retrying them. A rival's lock must not cause that failure.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() {
     let sabotage = None;
@@ -214,9 +216,8 @@ async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() 
         first.run("COMMIT").await;
     });
 
-    // The relay needs that row again to compare its parked events with the outbox. Make it wait for
-    // a second, which exceeds the lock timeout of a table scan. The comparison must not fail
-    // because of that wait.
+    // The comparison needs that row too. Make the relay wait for a second, which exceeds the
+    // comparison's lock timeout.
     fixture.wait_for_row(&format!("{waiters} AND query_start < now() - interval '1s'")).await;
     rival.run("COMMIT").await;
     relay.wait_state("streaming").await;
