@@ -72,8 +72,8 @@ impl JsonSchema {
             0
         };
         let budget = StepBudget::new(steps(VERDICT_STEPS), steps_per_name_byte);
-        // If matching a member's name reaches `MAX_BACKTRACKS_PER_NAME`, the crate accepts the
-        // payload only if it is valid whether or not that name matches the pattern.
+        // A name that reaches `MAX_BACKTRACKS_PER_NAME` may or may not match its pattern. The crate
+        // then requires the payload to be valid in both cases.
         let is_valid = self.validator.is_valid(budget.meter(&value));
         if budget.is_exceeded() {
             return Err(Violation::inconclusive(steps(VERDICT_STEPS)));

@@ -113,7 +113,8 @@ struct EndpointState {
     /// Makes lookups such as `/trace` run one at a time, because each request opens a database
     /// connection.
     lookup_lock: tokio::sync::Mutex<()>,
-    /// When a request for a list of parked events last made the relay store its halted events.
+    /// When [`parked_list`] last asked the relay to store its halted events, so that they can be
+    /// listed. This limits how often it asks.
     parked_refreshed_at: Mutex<Option<tokio::time::Instant>>,
     resend_request: resend::LatestResendRequest,
 }
@@ -245,7 +246,6 @@ async fn serve_connection(stream: TcpStream, peer: SocketAddr, endpoint: Arc<End
     }
 }
 
-/// Routes a request to its handler, and adds the security headers to the response.
 async fn respond(
     request: Request<Incoming>,
     addresses: ConnectionAddresses,

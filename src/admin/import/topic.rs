@@ -29,11 +29,10 @@ pub(super) struct ImportedTopic {
     pub(super) applies_regex_router: bool,
 }
 
-/// A part of the replacement.
 enum ReplacementPart {
     Text(String),
-    /// The name or number after a dollar sign. It refers to a capture group if there is one, and
-    /// otherwise to a variable.
+    /// The name or number after a dollar sign. It refers to the capture group of that name or
+    /// number, or else to a variable.
     Placeholder(String),
 }
 

@@ -152,8 +152,8 @@ pub struct EndedSession {
     pub received: Lsn,
     /// The end of the newest transaction with events that it read.
     pub last_event_end: Lsn,
-    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the
-    /// session.
+    /// If the session ended at a row that the server cannot send, such as one above 1 GB, this is
+    /// the row's commit LSN.
     pub unsendable: Option<Lsn>,
     /// How many consecutive sessions, up to this one, timed out waiting for the walsender.
     pub timeouts: TimeoutHistory,
@@ -170,7 +170,6 @@ pub struct Wal {
     pub start: Position,
     subscription: Arc<Subscription>,
     server: Identity,
-    /// The state that is shared with the reader and the guard.
     link: Arc<Link>,
     /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after
     /// [`Wal::close`].
@@ -281,9 +280,9 @@ impl Wal {
     ) {
         self.holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
         if let Some((owner, ..)) = &owned {
-            // Share with the reader the record of receipts that could not be stored. If there are
-            // any, the reader says so in the tagged positions that it confirms. The next session
-            // then exempts the affected rows from the audit.
+            // Tell the reader about receipts that could not be stored. While there are any, its
+            // tagged positions are 2 bytes short instead of 1. The next session sees that in the
+            // slot, and exempts the affected rows from the audit.
             self.link.discarded_receipts.get_or_init(|| owner.discarded_receipts.clone());
         }
 
@@ -390,9 +389,9 @@ impl Wal {
         final_position
     }
 
-    /// Takes the lease, a time-limited claim in the stored state. It keeps standby instances
-    /// waiting after the slot is released, so that this instance can start the next session. Call
-    /// this after [`Wal::close`], because every write of the guard releases the lease.
+    /// Takes the lease. It keeps standby instances waiting after the slot is released, so that this
+    /// instance can start the next session. Call this after [`Wal::close`], because every write of
+    /// the guard releases the lease.
     pub async fn take_lease(&self) {
         let Some(holder) = &self.holder else { return };
         let take = async {

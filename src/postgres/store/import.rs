@@ -37,7 +37,7 @@ pub struct RelayRow {
     /// When the relay created its slot, or `None` if it adopted a slot that another client
     /// created.
     pub created_at: Option<String>,
-    /// A fencing token, which is incremented by whoever takes ownership of the relay.
+    /// The relay's [epoch](crate::postgres::store).
     pub epoch: i64,
     /// The rows that this snapshot sees predate the relay.
     pub published_from: Option<PgSnapshot>,
@@ -70,11 +70,9 @@ struct LegacyPollingState {
     /// The last position of polling. Polled events have no real LSN, so the relay assigned them
     /// increasing positions itself.
     lsn: Lsn,
-    /// The round that was in progress, if any.
     round: Option<PolledRound>,
     /// This is set if the relay owns a slot although it polls. The content is ignored.
     slot: Option<serde_json::Value>,
-    /// The backfill that was in progress, if any.
     once: Option<LegacyBackfill>,
     /// The tables that are behind the others, each with the snapshot up to which it is processed.
     held: BTreeMap<String, PgSnapshot>,
@@ -129,8 +127,8 @@ impl RelayRow {
         state
     }
 
-    /// Whether `slot_limit` is far ahead of the slot, as it is after a crash. A recreated slot is
-    /// recognized only by being beyond that limit, so it could then go unnoticed. The result is
+    /// Whether `slot_limit` is far ahead of the slot, as it is after a crash. A recreated slot
+    /// could then start below the limit, and would be mistaken for the original. The result is
     /// meaningful only while no format 1 relay is running.
     pub(super) fn may_hide_recreated_slot(&self) -> bool {
         let positions = self.slot_limit.zip(self.confirmed);
@@ -183,8 +181,8 @@ impl RelayRow {
             source: Source::Tables,
             position: polled.lsn,
             owns_slot: polled.slot.is_some(),
-            // The relay may replace its slot if the server cannot decode the WAL before this
-            // position.
+            // If a WAL record from before the end of polling cannot be decoded, the relay may
+            // replace its slot.
             replace_before: polled.lsn,
             progress,
             at: committed_before,
@@ -218,9 +216,9 @@ impl RelayRow {
     fn streamed_entry(&self, table: &Table) -> Option<TableEntry> {
         let mut entry = TableEntry::new(table, self.checkpoint().progress, /* pin */ None);
 
-        // The publication must have covered the table since the stored snapshot. If there is none,
-        // use the relay's last write instead, because the relay may have ignored the
-        // streamed rows of a table that was added to the publication later.
+        // The publication must have covered the table since the stored snapshot. Without a
+        // snapshot, the relay's last write takes its place. If the table joined the publication
+        // after that write, the old relay may have discarded its streamed rows.
         let snapshot = self.published_to.clone().unwrap_or_else(|| self.snapshot_at_last_write());
         // These transactions wrote the catalog rows that publish the table, so they have committed.
         // If even the current snapshot does not see one of them, its ID only looks new

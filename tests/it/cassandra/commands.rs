@@ -125,8 +125,7 @@ async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_delivers_a_row() {
     let mut fixture = Fixture::for_keyspace(crate::support::Keyspace::create().await).await;
-    // Give the example the test's keyspace and the test's topic prefix, which is a topic name with
-    // an empty suffix.
+    // Give the example the test's keyspace and topic prefix. `name("")` returns just that prefix.
     let example = include_str!("../../../connectors/cassandra.yaml")
         .replace("keyspace: shop", &format!("keyspace: {}", fixture.keyspace.name))
         .replace("outbox.event.", &fixture.topics.name(""));

@@ -1,7 +1,7 @@
 //! Tests that `clean` and `drop` on Cassandra never lose a row that a consumer group still needs.
 //!
-//! With the fixture's settings, the last sweep takes place after an hour, so it never runs during a
-//! test. `clean` keeps a row until that sweep, so a test sets `sweeps` to `1s` to allow a deletion.
+//! The fixture sweeps after one second and after one hour. `clean` keeps a row until the last
+//! sweep, so a test sets `sweeps` to `1s` to allow a deletion.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, exit_code_and_output,
@@ -89,7 +89,6 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     // Leave out the fixture's early sweep, which would find the late rows.
     let settings = fixture.settings_with_source_option("sweeps", "1h");
     consume(&fixture, &settings, "billing", &last).await;
-    // This row is late, because the relay has already read past its offset.
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
     assert_fails_with(&settings, "drop", &["1 undelivered late row"]);
     // This row is a day old, and so precedes the time from which the group began to read. No

@@ -1,4 +1,4 @@
-//! Tests stored state whose format is older or newer than the binary's.
+//! Tests stored state whose format is older or newer than the binary's, and `pgoutbox run --skip`.
 //!
 //! The binary writes format 2, and must refuse format 3. Format 0 is the oldest, and has no table
 //! for parked events. Format 2 adds a second row per relay to `pgoutbox.relay`, whose `slot` ends
@@ -80,7 +80,7 @@ async fn assert_refused(server: Server, sql: &str) {
 
 async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(server: Server) {
     let (database, settings) = init_and_edit_state(server, TO_FORMAT_0).await;
-    // The state stays in format 0 despite `--init`, until the administrator runs `init` below.
+    // `--init` runs `init` as the relay's role, which lacks the privileges to migrate the state.
     let mut relay = Relay::start_with(&settings, &["--init"], /* environment */ &[]);
     database.insert("unrouted", "a", /* event number */ 1).await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
@@ -117,7 +117,6 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
     let mut relay = Relay::start_with(&settings, &arguments, /* environment */ &[]);
     assert_eq!(relay.wait_printed(1).await[0]["id"], valid);
     database.wait_parked([2]).await;
-    // Events 1 and 3 were skipped.
     assert_eq!(relay.metric("pgoutbox_events_skipped_total", /* labels */ &[]).await, Some(2.0));
 }
 

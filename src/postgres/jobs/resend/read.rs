@@ -15,8 +15,8 @@ use crate::primitives::failure::Failure;
 
 impl ResendTable {
     /// Reads as many of the `wanted` rows as fit into a page, but at least one. The result is in
-    /// the same order, and has `None` for a deleted row. `slot` identifies the relay among whose
-    /// parked events each row is looked up.
+    /// the same order, and has `None` for a deleted row. `slot` names the relay, for
+    /// [`ReadRow::is_in_parking_table`].
     pub(super) async fn read_rows(
         &self,
         session: &SqlSession,
@@ -82,11 +82,10 @@ impl ResendTable {
             });
         }
 
-        // Pair each wanted row with a row that was read. Usually there is one candidate, but
-        // several rows of a key can share an ID. The candidate at the listed place is then
-        // preferred, and is removed so that it is not used twice. Without such a candidate, the
-        // newest is used. The last candidate is never removed, or a further wanted row with this ID
-        // would be reported as deleted.
+        // Pair each wanted row with a row that was read. Several rows of a key can share an ID, so
+        // prefer the candidate at the listed place, and otherwise take the newest. Remove an exact
+        // match, so that it is not used twice. But keep it if it is the only candidate left, or a
+        // further wanted row with this ID would be reported as deleted.
         let take_match = |row: &ResendRow| {
             let candidates = found.get_mut(&(row.key, row.id.clone()))?;
             match candidates.iter().position(|it| it.place == row.place) {

@@ -17,9 +17,9 @@
 //! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from
 //!    [`backfill_start`] on, and then [`State::complete_backfill`] removes the pin.
 //! 6. [`next_session`] chooses to stream again. The reader suppresses the overlap.
-//! 7. If the reader could not suppress a row from before the gap, that row's key may now end on an
-//!    old event. [`State::end_overlap`] then pins the table again, so that the backfill is
-//!    repeated.
+//! 7. The slot may still have a row from before the gap, but lacks the later rows within the gap.
+//!    If that row is sent again, its key may end on an old event. [`State::end_overlap`] then pins
+//!    the table again, so that the backfill is repeated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -96,7 +96,6 @@ impl PinnedTables {
         let mut obstacle = None;
         let mut awaits_grant = false;
 
-        // `Table::member_oids` lists the table itself and its partitions or inheritance children.
         for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
             match state.plan_for(source, catalog, table) {
                 TablePlan::Survey => {
@@ -133,8 +132,8 @@ impl PinnedTables {
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
         held.extend(renamed.flat_map(|table| &table.member_oids));
 
-        // During the overlap, the reader must notice when it sends a row that a backfill has
-        // already passed (step 7 above).
+        // Give the reader a `GapWatch` for each backfilled table, so that it notices when the
+        // overlap rewinds a key.
         permit.closed_gaps.clear();
         if permit.overlap.is_some() {
             for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
@@ -212,7 +211,6 @@ impl PinnedTables {
             SurveyOutcome::Target(target) => {
                 Some(PinChange::Target(Arc::clone(table), target.clone()))
             }
-            // The unprocessed rows were all committed before the position `end`.
             SurveyOutcome::Inventory { progress, end, digests }
                 if *end <= settled && self.has_streamed(digests) =>
             {
@@ -283,8 +281,8 @@ impl PinnedTables {
             self.ready_at = Some(written_to);
         }
 
-        // Ignore the tables that wait for a table which they have replaced, because that wait may
-        // itself need the next session.
+        // Do not wait for a withheld target. It may be withheld until the replaced table has been
+        // backfilled, which only the next session can do.
         let mut outcomes =
             self.outcomes.iter().filter(|(table, _)| !self.successors.is_withheld(table.oid));
         // A survey whose outcome is a `Target` counts as unfinished until that target is stored.

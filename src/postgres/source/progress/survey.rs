@@ -128,8 +128,8 @@ impl SurveyRequest {
         }
     }
 
-    /// Whether the backfill may also send the processed rows that follow an unprocessed row of the
-    /// same key.
+    /// Whether the backfill is allowed to repeat a key, by following an unprocessed row with that
+    /// key's later, processed rows.
     ///
     /// An update gives an old row a new `xmin`, which can make it look unprocessed. If that row
     /// were sent alone, consumers would receive an old event last. The sabotage

@@ -70,7 +70,8 @@ async fn a_staging_copy_discards_pending_events_only_on_request(
         Refusal::from_run(&fixture.settings, &[]).await.assert_error(exit_code, &[pending]);
     let discard_command = code_spans(&refusal.fix).pop().unwrap();
 
-    // Neither another kind of recovery, nor a dry run, nor `--skip` alone discards anything.
+    // Only the suggested `recover --skip --discard-pending` discards anything. `--all` in place of
+    // `--skip`, a dry run, and `--skip` alone do not.
     let (is_ok, output) =
         fixture.try_admin_command(&fixture.settings, &["recover", "--all", "--discard-pending"]);
     assert!(!is_ok, "{output}");

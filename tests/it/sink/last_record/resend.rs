@@ -189,6 +189,7 @@ async fn a_resend_follows_a_renamed_table_and_restarts_if_the_ordering_key_chang
     fixture.assert_key_ends_on(4);
 }
 
+/// Three inserts of one transaction are resent in the order in which they ran.
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_keep_their_order_without_an_identity_column() {
     let fixture = Fixture::new("wal", "ALTER TABLE outbox DROP seq").await;
@@ -206,19 +207,19 @@ async fn statements_keep_their_order_without_an_identity_column() {
         .run("CREATE INDEX reversed ON outbox (payload DESC); CLUSTER outbox USING reversed")
         .await;
     fixture.assert_exit_and_output(0, "resend --all", "does not record insertion order");
-    // The first 3 is the last streamed event. The resend follows in the order of the inserts, and
-    // not in the physical order.
+    // The first 3 is the last streamed event.
     assert!(fixture.accepted.lock().ends_with(&[3, 1, 2, 3]), "{:?}", fixture.accepted.lock());
 }
 
+/// Beyond 1,000 incomplete keys, the list names only their table. A newly initialized relay starts
+/// with an empty list.
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none() {
     let fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
     let database = &fixture.outbox.database;
 
-    // The list of incomplete keys holds at most 1,000. Each of 1,001 keys gets two events, 2,002 in
-    // total. The second event of a key has the number 1, and its resend is rejected.
+    // Each of 1,001 keys gets two events. The second has the number 1, and its resend is rejected.
     let padding_bytes = 0;
     fixture
         .outbox
@@ -249,7 +250,8 @@ async fn a_resend_waits_for_a_column_of_its_filter() {
     fixture.start_resend_stuck_at_event_3("--since 1h").await;
     relay.terminate().await;
 
-    // The relay would follow a mere rename, so a column that is not a timestamp takes the name.
+    // Make `--since` unusable by replacing `created_at` with a text column. A rename alone would
+    // not do, because the relay follows it.
     sql.run(
         "ALTER TABLE outbox RENAME created_at TO other; ALTER TABLE outbox ADD created_at text",
     )
