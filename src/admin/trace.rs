@@ -351,9 +351,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
         // The database has no trace of the event, so its table is unknown.
         let event = TracedEvent::new(id, None);
-        // `registry.receipts` is the period in which a shard has stored every receipt. Its receipts
-        // are complete from the start of that period (`horizon`), or from the expiry cutoff
-        // if that is later. The latest of these times holds for all shards.
+        // Find the time since which all shards have every receipt. For one shard, that is its
+        // receipt horizon or its expiry cutoff, whichever is later.
         let receipts_complete_since = self
             .views
             .iter()

@@ -5,10 +5,9 @@
 //! the relay, which keeps retrying and resumes automatically once the cause is fixed.
 //! [`Options::awaits_recovery`] makes an exception for a lost slot.
 //!
-//! The [`Pipeline`] outlives each session, and has the sinks in its field `dispatch`. A *setback*
-//! is a failure that is likely to recur at the same position of the stream. Reconnecting does not
-//! prove that it is fixed, so the relay keeps reporting that it is halted until a stream gets past
-//! that position.
+//! The [`Pipeline`] outlives each session, and has the sinks in its field `dispatch`. Reconnecting
+//! does not prove that a [setback](super::core) is fixed, so the relay keeps reporting that it is
+//! halted until a stream gets past the setback's position.
 //!
 //! - `startup` checks the backend, starts the sinks and builds the pipeline.
 //! - `schemas` refreshes the routes' schemas from their schema registries in the background.
@@ -349,8 +348,8 @@ impl<B: Backend> Relay<B> {
         self.has_streamed = true;
         self.instances.update_test_history(SinkTestHistory::record_session);
         self.instances.set_role(StreamRole::Active);
-        // This flag is set only between two sessions, if the first has closed cleanly and kept the
-        // lease.
+        // The previous session may have kept its lease for this one. Events can now be in flight
+        // again, so an exiting process must no longer release that lease.
         self.instances.set_kept_lease(false);
         let Self {
             config,
@@ -395,7 +394,7 @@ impl<B: Backend> Relay<B> {
                 let fix =
                     failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
                 let state = State::Starting { reason: format!("{failure}{fix}") };
-                // The statement needs no text before the error, which says everything.
+                // The error says everything, so the status needs no text before it.
                 let causes = vec![Statement::new("", ReportedFailure::of(&failure))];
                 self.publisher.update(|status| status.set_state(state, causes));
             }

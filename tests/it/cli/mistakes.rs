@@ -146,7 +146,8 @@ fn a_literal_dollar_sign_is_not_reported() {
         valid_settings().with("source.postgres.password", format!("${{file:{}}}", file.display())),
         // `${$}` is the escape for a literal dollar sign.
         valid_settings().with("source.postgres.password", "${$}HUSH"),
-        // One dollar sign is inside a word, and no name in upper case follows the other.
+        // `$SWORD` is inside a word, and `$x9z` is not in upper case, so neither looks like a
+        // variable.
         valid_settings().with("source.postgres.password", "pa$SWORD!$x9z#"),
         // A shell runs the next two commands, and expands their variables.
         valid_settings().with("source.postgres.password_command", "cat $HOME/password"),

@@ -6,8 +6,7 @@
 //! which the slot will deliver again.
 //!
 //! The *epoch* is a counter in `pgoutbox.relay` that each takeover raises, and that each write
-//! checks. A place is displayed as `<commit LSN>:<index>`, such as `0/7:3`. The error codes of the
-//! rejections are arbitrary.
+//! checks. A place is displayed as `<commit LSN>:<index>`, such as `0/7:3`.
 //!
 //! - `operator` tests the queries behind `pgoutbox parked`.
 //! - `rerouting` tests that events move to other queues after a change of routes.
@@ -177,7 +176,7 @@ fn parked_event(
     }
 }
 
-/// Builds a broker's rejection with this error code, and arbitrary times and attempts.
+/// Builds a broker's rejection with arbitrary times and attempts. Any `code` will do.
 fn rejection_with_code(code: &str) -> Refusal {
     let failure = Failure::fixable("topic `refund`: not authorized").code(code).fix("allow it");
     let [first_at, last_at] = [7, 1_796_029_500_000_252].map(Timestamp::from_micros);
@@ -315,9 +314,8 @@ async fn an_event_that_is_parked_twice_is_stored_once(server: Server) {
     assert_eq!(fixture.park(&[dead]).await, []);
     assert_eq!(fixture.park(&[other_event, event]).await, []);
 
-    // `settled_since` lists the stored events that commit at or after an LSN, so it returns both
-    // for LSN 7, and none for LSN 8. Removing their place then deletes only the parked event,
-    // and keeps the dead letter.
+    // Both events are now stored at LSN 7. `settled_since` lists the events at or after a given
+    // LSN. Removing their place deletes only the parked event, and keeps the dead letter.
     let fates = "SELECT string_agg(id || ' ' || fate, ', ' ORDER BY id) FROM pgoutbox.parked";
     assert_eq!(fixture.sql().value(fates).await.unwrap(), "e-0/7:0 dead, other parked");
     let kept = parked::settled_since(&fixture.session, SLOT, Lsn::new(7)).await.unwrap();

@@ -33,8 +33,8 @@ situations! {
     // The relay confirmed a tagged position, instead of first writing the position to the stored
     // state.
     Tagged,
-    // The source failed or was fenced, a state write had an unknown outcome, or a failover lost
-    // commits.
+    // The source stopped on an error (such as fencing), a state write had an unknown outcome, or a
+    // failover lost commits.
     Fenced, UncertainWrite, LaggingFailover,
     // A stream resumed from a position in memory, or stored its final checkpoint, or a survey
     // waited for writers.
@@ -183,7 +183,7 @@ impl World<'_> {
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|(id, _)| *id == last);
             // With an order column, the relay can repeat a key's newer rows after a row that
-            // arrived out of order, so no row is excused.
+            // arrived out of order. So this check then applies even to `is_unordered` rows.
             let is_ordered = |id: RowId| table.has_order_column() || !self.facts[id].is_unordered;
             // If the slot delivers an old row after newer ones were backfilled, the relay stores
             // that it must repeat the backfill. A failover can lose that write. The

@@ -65,7 +65,7 @@ impl AuditScope {
 
     /// Returns the rows of `table` that need a receipt, or `None` if no shard has a usable state.
     pub(super) fn expectation(&self, table: &Arc<Table>) -> Option<Expectation> {
-        // A new expectation includes no rows, whichever shard's state it is given.
+        // Any shard's state will do here, because only `add_shard` adds rows.
         let mut expected =
             Expectation::new(&self.relay, table, self.states().next()?, &self.relays);
         for state in self.states() {

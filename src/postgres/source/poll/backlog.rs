@@ -54,8 +54,8 @@ impl Backlog {
 }
 
 impl BacklogCounter {
-    /// Whether the backlog still counts as empty: the result is cached, or nothing has been
-    /// committed since except the renewal of the relay's lease.
+    /// Whether a backlog that was last found empty still counts as empty. It does while that result
+    /// is cached, or if the only new commit is the renewal of the relay's lease.
     pub async fn is_idle(
         &mut self,
         session: &SqlSession,
@@ -93,9 +93,9 @@ impl BacklogCounter {
             .map(|table| (&**table, state.pending_sql(table).to_string()))
             .collect();
         if tables.len() > 1 {
-            // Each table is paired with the SQL condition for its unsettled rows. Rule out the
-            // tables that have none, which takes fewer statements than counting each. A
-            // table that could not be read is missing from `has_rows`, and so is kept.
+            // Rule out the tables without unsettled rows, which takes fewer statements than
+            // counting each. A table that could not be read is missing from `has_rows`, and so is
+            // kept.
             let has_rows = probe_for_rows(session, &tables).await?;
             tables.retain(|(table, _)| has_rows.get(&table.oid) != Some(&false));
         }

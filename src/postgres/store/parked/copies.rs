@@ -1,8 +1,9 @@
 //! Reconciles `pgoutbox.parked` with the outbox tables before a backfill or a poll reads them, and
 //! moves stored events after a restore or a reshard.
 //!
-//! The read returns a copy's outbox row again, under a new position. To keep each key in order,
-//! either the copy is removed, or the read omits the row.
+//! A backfill or a poll, here called a *read*, can return a row whose event is already stored as a
+//! [copy](super). That row gets a new position. To keep each key in order, either the copy is
+//! removed, or the read omits the row.
 //!
 //! The methods here act on the events of the [`EpochHolder`]'s relay. Table and column names are
 //! stored escaped, and `escaped_forms_sql` lists the forms that a name can have.
@@ -183,10 +184,9 @@ impl EpochHolder {
             return Ok(filter);
         }
 
-        // This selects the last event in each queue of several events. That event's row can be
-        // older, by the order column, than the row of a copy ahead of it in the queue. The filter
-        // then lets the read send the copy's row again, because the key's last delivered event
-        // would otherwise be the older one.
+        // Give the filter the last event of each queue that has several. If that event is older
+        // than a copy ahead of it, the read must send the copy's row again. The key would otherwise
+        // end on the older event.
         let sql = format!(
             "SELECT to_json(parked) FROM pgoutbox.parked WHERE ctid = ANY (ARRAY(
                  SELECT (array_agg(ctid ORDER BY commit_lsn DESC, ordinal DESC))[1] FROM pgoutbox.parked
@@ -376,8 +376,6 @@ impl EpochHolder {
                 hash_sql("value"), escaped_forms_sql(name)
         )
         };
-        // This applies `hash_column` to each of the compared columns, and joins the expressions
-        // into an SQL list.
         let digest_list = |hash_column: &dyn Fn(&str) -> String| {
             let columns =
                 digest_columns(&table.shape).filter_map(|index| table.shape.columns.get(index));
@@ -412,14 +410,14 @@ fn preceded_copies_sql(table: &Table, condition: &str) -> Option<String> {
     // The query reads from the inside out. `{0}` is `hashed_id`, `{2}` the order column, and `{3}`
     // the table.
     //
-    // 1. `pending` has the rows that meet `condition`, with their value of that column as `place`.
+    // 1. `pending` has the rows that meet `condition`. `place` is their order column's value.
     // 2. `counted` has the number of copies of each ID. Rows can share an ID, and are `is_stored`
     //    only if all of them have a copy.
     // 3. `early` drops the rows after the last stored one, which cannot precede a copy.
     // 4. `judged` compares each key's first row without a copy to its last row with one.
     //
-    // If any row lacks its transaction ID or its `place`, all keys count as preceded, because the
-    // backfill may then also send rows that were already delivered.
+    // All keys count as preceded if any row lacks its transaction ID or its order value. Such a row
+    // can make the backfill repeat delivered rows, which would queue behind newer copies.
     Some(format!(
         "SELECT id FROM (
              SELECT id, bool_or(place IS NULL) OVER same_key

@@ -14,8 +14,7 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Beyond this number, a table's two oldest exemptions are merged.
 const MAX_EXEMPTIONS_PER_TABLE: usize = 16;
-/// How many ranges of creation times an exemption for parked events can have. Beyond this, the
-/// closest ones are merged.
+/// The most ranges in [`Exemption::created`]. Beyond this, the closest ones are merged.
 const MAX_RANGES: usize = 100;
 /// How far the application's clock may differ from the server's, in microseconds.
 pub const MAX_CLOCK_SKEW_MICROS: i64 = 60_000_000;
@@ -43,16 +42,18 @@ pub struct ReceiptLoss {
 
 /// Exempts the rows that satisfy all of the bounds `after`, `before` and `created`. A bound that is
 /// `None` excludes no row.
+///
+/// An *ordinary* exemption has the bound `after`. An exemption *for parked events* lacks it: their
+/// rows count as processed once parked, but get a receipt only later, so the bound would exclude
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Exemption {
     pub loss: ReceiptLoss,
     /// The table's progress before the loss. Only rows that were unprocessed at that time are
-    /// exempt. It is `None` in an exemption for parked events. Their rows count as processed
-    /// once parked, but get a receipt only later, so this bound would exclude them.
+    /// exempt.
     pub after: Option<Progress>,
-    /// A point after every event whose receipt was lost. Only rows that precede it are exempt. It
-    /// is `None` until the running relay next writes the state, and sets it with
-    /// [`State::close_exemptions`].
+    /// A point after every event whose receipt was lost. Only rows that precede it are exempt.
+    /// [`State::close_exemptions`] sets it when the running relay next writes the state.
     pub before: Option<ReceiptHorizon>,
     /// The creation times of the rows whose receipts were lost, as sorted ranges, or `None` if
     /// some are unknown.
@@ -126,8 +127,7 @@ impl Exemption {
 }
 
 impl TableEntry {
-    /// Adds an exemption, or merges it into one of the same kind for the same loss. The two kinds
-    /// are ordinary exemptions and those for parked events, which have no `after`.
+    /// Adds an exemption, or merges it into one of the same kind for the same loss.
     pub(super) fn add_exemption(&mut self, new: Exemption) {
         let identity = |exemption: &Exemption| {
             (exemption.loss.cause, exemption.loss.since, exemption.after.is_some())

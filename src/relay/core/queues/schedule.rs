@@ -170,9 +170,9 @@ impl Queues {
                 // room.
                 //
                 // If keys can fail independently, a failed key may fail again although its group
-                // has recovered. The retry allowance then includes only `early_retries` failed
-                // keys. Each success of the group raises that counter, and each failed key that
-                // starts here lowers it.
+                // has recovered. So only a limited number of failed keys may skip their backoff.
+                // The counter `early_retries` says how many, and each success of the group raises
+                // it.
                 let for_failed_keys = allowance.saturating_sub(untried);
                 let started =
                     self.retry_candidates(Candidates::Failed(id), for_failed_keys, &mut batch);
@@ -211,8 +211,8 @@ impl Queues {
     /// Returns the most events to read for each page, so that the load takes at most half of the
     /// free capacity. The batch must have at least one page.
     fn page_size(&self, batch: &RetryBatch) -> usize {
-        // A batch is not tied to one group, so no group's cost is subtracted. The room is then half
-        // of the free capacity.
+        // A batch belongs to no single group. With a group cost of 0, `room` returns half of the
+        // free capacity.
         let group_cost = 0;
         let room = self.capacity.room(group_cost, self.retries.loaded_cost);
         let events_that_fit = room / self.capacity.event_cost(self.recent_event_size);
@@ -303,7 +303,6 @@ impl Queues {
         self.budget(id).try_take_token(now)
     }
 
-    /// Returns the rate limit that applies to this group's keys.
     fn budget(&mut self, id: GroupId) -> &mut RetryBudget {
         let KeyRetryBudgets { failing_keys: failing, invalid_events: invalid } = &mut self.budgets;
         if self.groups.get_mut(id).cause.failure.is_caused_by_event() { invalid } else { failing }

@@ -1,8 +1,8 @@
 //! Handles each decoded pgoutput message for the WAL reader.
 //!
 //! Inserts into outbox tables and transactional logical messages become events, which are queued
-//! for the relay. Updates, deletes and truncations are ignored or halt the relay, as configured. A
-//! row of an unknown table that could be an outbox is never skipped without a catalog lookup.
+//! for the relay. Updates, deletes and truncations are ignored or halt the relay, as configured. If
+//! an unknown table could be an outbox, the reader checks the catalog before it skips a row.
 //!
 //! The reader's `subscription` holds the session's settings and tables. Once the reader's `halted`
 //! is set, the session reads nothing more. An open transaction is `announced` once its `Begin` is
@@ -64,8 +64,8 @@ impl Reader {
                 }
             }
             Message::Logical(message) => self.on_logical_message(&message)?,
-            // Protocol 2 streams uncommitted transactions, but never in the middle of a committed
-            // one.
+            // A message about an uncommitted transaction is valid only in protocol 2, and never
+            // between a `Begin` and its `Commit`.
             Message::Streamed(_)
                 if self.transaction.is_some() || self.progress.protocol() == Protocol::V1 =>
             {
@@ -246,8 +246,7 @@ impl Reader {
                     source.table_config(&stored_name.schema, &stored_name.table).is_some()
                 }),
                 // The relation is known if its OID is stored or was configured at the start, or if
-                // its name matches the *registry*, the stored list of the relay's
-                // table names and patterns.
+                // its name matches one of the stored table names and patterns.
                 is_known: stored_table.is_some()
                     || self.subscription.table_names.contains_key(&relation.id)
                     || state.is_some_and(|state| state.registry.matches(&name)),
@@ -349,7 +348,6 @@ impl Reader {
         }
     }
 
-    /// Returns the rate limiter for warnings about this operation on this relation.
     fn warn_limit(&mut self, relation_id: u32, operation: &'static str) -> &mut LogLimit {
         self.warnings.entry((relation_id, operation)).or_insert(LogLimit::new(WARNING_INTERVAL))
     }
