@@ -64,7 +64,7 @@ pub struct TableSpec {
 /// The details of an existing table that matches its [`TableSpec`].
 #[derive(Clone, Debug)]
 pub struct ValidatedTable {
-    /// The actual type of each specified column, by column name.
+    /// The type family of each specified column, by column name.
     kinds: BTreeMap<String, TypeFamily>,
     /// The quoted names of the partition key's columns, in key order.
     pub partition_key: Vec<String>,
@@ -204,7 +204,8 @@ impl TableSpec {
         let text = "SELECT column_name, kind, type, position FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
         let query = Query::new(text, [(*self.name.keyspace).into(), (*self.name.table).into()]);
         let rows = client.run(&self.name, &query, Consistency::LocalOne).await?.rows;
-        // Maps each column's name to its `kind`, such as `partition_key`, and its type.
+        // Maps each column's name to its part of the key, such as `partition_key`, and its CQL
+        // type.
         let found: BTreeMap<_, _> = rows
             .iter()
             .filter_map(|row| Some((row.text(0)?, (row.text(1)?, row.text(2)?))))
@@ -254,8 +255,8 @@ impl TableSpec {
     }
 
     /// Checks that a column exists, with an accepted type and in the right part of the key, and
-    /// returns its type. `found` maps the table's column names to their `kind` and `type` in
-    /// `system_schema.columns`.
+    /// returns its type. `found` maps the table's column names to their part of the key and their
+    /// CQL type.
     fn check_column(
         &self,
         spec: &ColumnSpec,

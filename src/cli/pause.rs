@@ -27,9 +27,8 @@ use crate::service::status::StatusSnapshot;
 
 /// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
-/// How long to wait for a relay's `/status` endpoint.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// The warning about full parking assumes that a pause without `--for` lasts this long.
+/// The assumed length of a pause without `--for`, for the warning that the parking table will fill.
 const ASSUMED_PAUSE_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 const PAUSE_EXAMPLES: &str = "\
@@ -177,8 +176,7 @@ fn in_doubt_warning(statuses: &[StatusSnapshot], sink: &str) -> Option<String> {
 }
 
 /// Whether `relay` has lost its session, and does not know yet that `sink` is paused. The command
-/// does not wait until such a relay has read the pause, so that relay's status has no count of the
-/// sink's events in doubt.
+/// does not wait for such a relay, whose status does not count the sink's events in doubt.
 fn has_missed_pause(relay: &RelayStatus, sink: &str) -> bool {
     let has_lost_session = relay.reconnects > 0
         && matches!(relay.state, State::Starting { .. } | State::Halted { .. });

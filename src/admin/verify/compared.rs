@@ -21,11 +21,11 @@ const _: () = assert!(MAX_EVENTS_IN_MEMORY * size_of::<ComparedEvent>() <= 512 <
 /// in one pass.
 const KEY_BITS: u32 = 8;
 
-/// The creation time of a row that has none. Like [`NO_OFFSET`], it saves the memory that an
-/// `Option` would take.
+/// Stands for a missing creation time. Like [`NO_OFFSET`], it saves the memory that an `Option`
+/// would take.
 pub(super) const UNKNOWN_TIME: i64 = i64::MIN;
 
-/// The offset of an event for which no record has been read.
+/// Stands for a missing offset, until a record of the event is read.
 const NO_OFFSET: i64 = -1;
 
 /// What the relay has done with an event.
@@ -201,7 +201,7 @@ impl ComparedEvent {
         self.first_offset >= 0
     }
 
-    /// Returns whether the row is processed, although no record of it was read.
+    /// Whether the row is processed and no record of it was read.
     fn is_absent(&self) -> bool {
         self.status == RowStatus::Processed && !self.has_record()
     }

@@ -1,6 +1,6 @@
 //! Finds out whether any consumer still needs the rows of a minute, before retention deletes them.
 //!
-//! Here, a group is either registered pgoutbox relays, one per shard, or another application, which
+//! A consumer is either a relay of a registered group, or another application. Such an application
 //! is known only by the offsets that it commits to the lock table.
 
 use std::collections::BTreeMap;
@@ -43,8 +43,7 @@ pub(super) struct Consumers {
 struct RelayNeeds {
     group: String,
     shard: Shard,
-    /// Where the group began to read. This includes each partition's floor. The group never needs
-    /// the rows up to there.
+    /// Where the group began to read. It never needs the rows up to each partition's floor.
     start: TopicStart,
     /// The relay's partition of the state table, in which sweep requests are stored.
     state: StatePartition,

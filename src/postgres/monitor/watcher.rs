@@ -120,10 +120,11 @@ impl Watcher {
         let missing = self.omissions(&sample, disk, relay);
         let volume = self.volume_usage(&sample, disk);
         let has_outage_just_ended = self.exhaustion.has_outage_just_ended(now, relay.wal_budget);
-        // The forecast normally extrapolates the slot's recent movement. In two cases, it should
-        // expect a stalled slot to advance: right after an outage, because `restart_lsn`
-        // follows the relay's progress with a delay, and if another instance reads the slot,
-        // because that instance is assumed to park events in time.
+        // The forecast normally extrapolates the slot's recent movement, but in two cases it
+        // expects a stalled slot to advance:
+        //
+        // - An outage has just ended. `restart_lsn` follows the relay's progress with a delay.
+        // - Another instance reads the slot. That instance is assumed to park events in time.
         let expects_slot_to_advance = has_outage_just_ended || defers_to_other_instance(relay);
         self.exhaustion.forecast(&mut sample, volume, relay.wal_budget, expects_slot_to_advance);
 

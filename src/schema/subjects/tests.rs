@@ -10,8 +10,9 @@
 //! `Subjects::single` creates one subject for all topics, whose primary version is the first in its
 //! list.
 //!
-//! `enforcing_rules(loaded_at)` enables encryption holds. Once `expire_preloaded_rules` finds the
-//! rules from that time too old, the first event of a subject waits for a refresh to check them.
+//! `enforcing_rules(loaded_at)` enables encryption holds. The encryption rules that were loaded at
+//! that time expire in `expire_preloaded_rules` after `REFRESH_INTERVAL`. A subject's first event
+//! then waits for a refresh.
 
 use std::time::Duration;
 
@@ -68,8 +69,8 @@ fn the_initial_version_is_tried_first_and_then_the_five_newest() {
         cause => panic!("{cause:?}"),
     };
 
-    // A rejection cites the newest version. The older fallback version 2 accepts the event 3, which
-    // is counted.
+    // A rejection cites the newest version. Only version 2 accepts the event 3, which counts as one
+    // use of a fallback.
     assert!(reason().contains("v10#"));
     assert_eq!(select(&subjects, ANY_TOPIC, 3).unwrap(), 2);
     assert_eq!(subjects.take_fallback_count(), 1);
@@ -97,9 +98,9 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     assert!(!is_due(29_000) && is_due(30_000));
     assert!(must_wait(&subjects, at(10)) && is_due(10));
 
-    // A refresh that fails permanently ends the wait, like a successful one. But a verdict from
-    // before its end still makes the event wait (`request_refresh` returns true), because the
-    // event must be tried again with whatever the refresh has found.
+    // A refresh that fails permanently ends the wait, like a successful one. But an event that was
+    // rejected while the refresh was running still waits (`request_refresh` returns true). It must
+    // be tried again with whatever the refresh has found.
     subject.begin_refresh(at(20));
     let verdict_before_answer =
         select(&subjects, ANY_TOPIC, INVALID_EVENT).unwrap_err().provisional.unwrap();
@@ -116,7 +117,6 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     assert!(must_wait(&subjects, at(30)) && !is_due(1019) && is_due(1020));
     assert_eq!(select(&subjects, ANY_TOPIC, 1).unwrap(), 1);
 
-    // An event never waits for a pinned subject.
     assert!(!must_wait(&Subjects::single("s", [version(1)].into(), PINNED), at(0)));
 }
 
@@ -259,8 +259,8 @@ fn a_rule_check_that_has_timed_out_does_not_delay_events_again() {
     // The timeout lists the topic like one with new versions, so that its events are retried.
     assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("late".to_owned())]);
 
-    // The registry rate-limits the next refresh, which postpones its timeout to count from 90 s.
-    // The event must not wait for that refresh.
+    // The registry rate-limits the next refresh until 90 s, so the timeout of that refresh starts
+    // only then. The event must not wait for it.
     subject.on_progress(at(90_000));
     subjects.check_timeout(&subject, at(36_000));
     assert!(select(&subjects, "late", 1).is_ok());

@@ -18,12 +18,11 @@
 //! producers have nothing in flight. Independently of its phase, the pool is *open* while it
 //! accepts events, and otherwise *closed*.
 //!
-//! Kafka accepts any sequence number from a producer that it does not know yet. To keep a
-//! partition's order, the relay must therefore send a new producer only one of the partition's
-//! events until that one is acknowledged, which is called a [slow
-//! start](crate::sink::LaneLimit::SlowStart). `Report::Reset` restarts the slow start, but it does
-//! so for all partitions, and makes the relay send every unacknowledged event again. A partition
-//! therefore changes its producer only together with all others, and with nothing in flight.
+//! A partition changes its producer only together with all others, and with nothing in flight. The
+//! reason is that Kafka accepts any sequence number from a producer that it does not know yet. To
+//! keep the partition's order, a new producer therefore needs a [slow
+//! start](crate::sink::LaneLimit::SlowStart). The sink can request one only with `Report::Reset`,
+//! which applies to all partitions, and makes the relay send every unacknowledged event again.
 //!
 //! A pool that reopens accepts events only once the relay has taken the report that says so from
 //! the [mailbox](crate::sink::mailbox).
@@ -211,8 +210,8 @@ impl Pool {
     }
 
     /// Returns the index of the producer for a partition's next event. `leader` is the broker ID of
-    /// the partition's leader. Returns `None` if the pool is closed, or if the report that
-    /// opened it is not among the `reports_taken` by the relay.
+    /// the partition's leader. Returns `None` if the pool is closed, or if the relay has yet to
+    /// take the report that opened it. `reports_taken` counts the reports that it has taken.
     pub(super) fn admit(&mut self, lane: Lane, leader: i32, reports_taken: u64) -> Option<usize> {
         let opening_report = self.opening_report?;
         (reports_taken >= opening_report).then(|| self.assignment.producer_for(lane, leader))

@@ -56,8 +56,8 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
         walk.schema_versions = register_version(&walk.schema_registry, walk.schema_versions + 1);
     }
     let newest = walk.schema_versions;
-    // `schema_versions` counts the registered versions, which are numbered from 1. Version 1
-    // stands in for the encrypted one, with which a relay cannot encode events.
+    // Draw an earlier version. They are numbered from 1. A relay cannot encode events with the
+    // encrypted version, so use version 1 if that one is drawn.
     let earlier = match walk.rng.random_range(1..walk.schema_versions) {
         ENCRYPTED_VERSION => 1,
         version => version,

@@ -40,8 +40,7 @@ pub struct Stream {
     pub guard: Guard,
     /// The reader has met a table that it cannot identify.
     pub is_halted: bool,
-    /// The session only empties the slot before a switch to polling, and has reached the position
-    /// at which it ends.
+    /// Whether this session has finished emptying the slot for a switch to polling.
     is_drained: bool,
     /// The session must end, because a row arrived under a name that its table no longer has. The
     /// name is part of the ordering key.
@@ -159,8 +158,7 @@ impl Stream {
             && world.server.slot_positions.last().is_some_and(|slot| *slot < position)
         {
             world.trace(("flushed", position));
-            // WAL records are aligned to 8 bytes. The relay tags a position that it has not stored
-            // by making it unaligned.
+            // WAL records are aligned to 8 bytes, so an unaligned position is a tagged one.
             world.coverage.record_if(Reached::Tagged, !position.as_u64().is_multiple_of(8));
             world.server.slot_positions.push(position);
         }
@@ -173,7 +171,6 @@ impl Stream {
         } else {
             Reached::ReturnedToProtocol2
         });
-        // `moves_slot_at_reconnect` is an injected fault, which happens once.
         if self.is_connected(world) && std::mem::take(&mut world.moves_slot_at_reconnect) {
             // Another client advances the slot between the two connections.
             world.server.slot_positions.push(world.server.wal_end());
@@ -332,11 +329,13 @@ impl Stream {
         if !world.settings.includes_table(table, definition)
             && !world.settings.includes_table(table, current)
         {
-            // The configuration has neither the table's name at the insert nor its current one.
-            // `Orders` is never removed from the configuration, so it must have been renamed, and
-            // the reader halts. The reader also halts if the table has left the publication.
-            // Otherwise the table is `Legacy`, which was removed from the configuration on purpose,
-            // and the reader skips its rows.
+            // The table is not configured, under either its name at the insert or its current one.
+            //
+            // - `Orders` is never removed from the configuration, so it must have been renamed. The
+            //   reader halts.
+            // - The reader also halts for any table that has left the publication.
+            // - Otherwise the table is `Legacy`, which was removed from the configuration on
+            //   purpose. The reader skips its rows.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
             if self.is_halted {
                 changes.push(Change::Halt(Failure::fixable("an unknown table")));

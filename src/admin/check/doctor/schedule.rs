@@ -18,8 +18,9 @@ pub(super) async fn check(
     for table in &mut configured {
         let status = table.status(session, &config.source).await?;
         let error = status.error();
-        // Even without an error, there are two things to warn about. Rows may be overdue. Or a
-        // logical replication subscription may write the table, so that the relay moves no rows.
+        // Even without an error, warn if rows are overdue. Also warn if a logical replication
+        // subscription writes the table, because this relay then leaves the rows to the publisher's
+        // relay.
         let delay = status.overdue_message().or_else(|| status.subscription_notice());
         findings.push(match (error, delay) {
             (Some((cause, Some(fix))), _) => Finding {
@@ -34,9 +35,9 @@ pub(super) async fn check(
         // An obstacle means that the relay cannot use the table at all, which was reported above.
         if status.obstacle.is_none() {
             findings.extend(check_owner_and_sequence(table, session).await?);
-            // Warn about rows that will stop the schedule once they are due, because a migration
-            // has lost one of their values. If the rows cannot be read, as during a migration, that
-            // failure is the warning instead.
+            // A migration that replaces a column can destroy values that scheduled rows need. Warn
+            // about such rows, because they will stop the schedule once they are due. If the rows
+            // cannot be read, as during a migration, warn about that instead.
             let lost_values = table.future_lost_values(session).await.unwrap_or_else(Some);
             findings.extend(lost_values.as_ref().map(warning));
         }
@@ -47,7 +48,6 @@ pub(super) async fn check(
             continue;
         }
 
-        // Look for a row that has not failed, and has been due for over a minute.
         let sql = format!(
             "SELECT FROM {} WHERE error IS NULL AND deliver_at < now() - interval '1 min' LIMIT 1",
             name.sql()

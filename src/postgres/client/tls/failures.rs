@@ -25,8 +25,9 @@ const INTERNAL_ERROR_ALERT: i32 = ALERT_REASON_OFFSET + 80;
 
 /// Builds the failure for a handshake that has ended with `error`.
 pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
-    // An untrusted certificate is reported in preference to `error`, which may then come from the
-    // wrong server. `sslmode=prefer` never rejects a certificate, so it needs no such check.
+    // Report an untrusted certificate instead of `error`, because the peer that caused `error` may
+    // not be the intended server. `sslmode=prefer` never rejects a certificate, so it needs no such
+    // check.
     if session.peer_certificate().is_some()
         && settings.encryption.mode != SslMode::Prefer
         && let Err(untrusted) = super::chain::verify(settings, session)

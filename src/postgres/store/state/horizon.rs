@@ -54,7 +54,7 @@ pub struct TableHorizon {
 }
 
 impl ReceiptHorizon {
-    /// Returns the horizon that a row precedes if it precedes either of the two.
+    /// Combines two horizons by taking the later `xid` and the later `time`.
     pub fn max(self, other: Self) -> Self {
         Self { xid: self.xid.max(other.xid), time: self.time.max(other.time) }
     }
@@ -74,8 +74,7 @@ impl State {
         timeline: Option<u32>,
         catalog: &Catalog,
     ) {
-        // A changed timeline means a failover. The sabotage `KeepHorizon` ignores it, so that no
-        // rows become exempt.
+        // A changed timeline means a failover.
         let has_failed_over = |period: &ReceiptPeriod| {
             period.timeline.zip(timeline).is_some_and(|(before, now)| before != now)
                 && !sabotage::active(Fault::KeepHorizon)
@@ -122,8 +121,8 @@ impl State {
     /// receipts are not credited to other tables.
     ///
     /// A receipt names its table by OID and name, but a restore changes the OID and a rename
-    /// changes the name. If the audit knows neither, it therefore lets the receipt match a row
-    /// of any table. This record keeps the removed table known.
+    /// changes the name. A receipt whose OID and name are both unknown may therefore match a row of
+    /// any table. This record keeps the removed table known.
     pub fn retire_table(&mut self, oid: u32) {
         if let Some(entry) = self.entry(oid)
             && self.registry.receipts.is_some()

@@ -1,5 +1,5 @@
-//! Decides when the monitor retires a topic that gets no events. Until its next event, the sink
-//! then no longer looks the topic up, creates it if it is missing, or blocks it.
+//! Decides when the monitor retires a topic that gets no events. The sink does not look up, create
+//! or block a retired topic until its next event.
 //!
 //! A retired topic has nothing in flight. It keeps its lanes, its partition count and its last
 //! acknowledged offsets. Partitions may be added unnoticed meanwhile, which changes the partition

@@ -101,8 +101,8 @@ async fn the_fix_for_an_old_timestamp_names_the_topic_setting(server: Server) {
     relay.wait_state("streaming").await;
 }
 
-/// The timestamps come from a column, and one writer's clock is further ahead than the hour that
-/// the topic allows.
+/// The topic accepts timestamps up to one hour ahead. They come from a column, and one writer's
+/// clock exceeds that limit.
 async fn events_with_future_timestamps_block_no_other_key(server: Server) {
     let database = Database::create(server, "a14f").await;
     database.create_outbox().await;

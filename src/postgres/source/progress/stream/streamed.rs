@@ -131,11 +131,11 @@ impl StreamState {
     /// Decides about a message that has been waiting since `blocked_since`.
     fn verdict_for(&self, message: Streamed, blocked_since: Instant) -> Verdict {
         let (xid, is_commit) = match message {
-            // `Content` is a row, logical message, Relation or Type within a block, so the
-            // transaction may have events.
             Streamed::Content if sabotage::active(Fault::DiscardStreamedRows) => {
                 return Verdict::Discard;
             }
+            // `Content` is a row, logical message, Relation or Type within a block, so the
+            // transaction may have events.
             Streamed::Content => {
                 return Verdict::Reread("a streamed transaction has published changes");
             }
