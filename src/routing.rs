@@ -5,8 +5,8 @@
 //! clock, so that duplicates are identical.
 //!
 //! Routing an event returns [`Routed`]: the event has a message, is dropped, or is
-//! [`Undeliverable`]. A command that searches the broker for an event only *locates* it, which
-//! returns [`Located`]: its [`MessageLocation`] has just the parts needed to find the message.
+//! [`Undeliverable`]. A command that searches the broker for an event only *locates* it
+//! ([`Located`]). The resulting [`MessageLocation`] has just the parts needed to find the message.
 //!
 //! The submodules share these terms:
 //!
@@ -14,18 +14,17 @@
 //!   *filters*, which transform its value, as in `${tenant|lower}`. A setting that names a column
 //!   is stored as the template `${column}`, so code that reads such a setting takes only the
 //!   template's first part.
-//! - A route's *target* is its templates for the destination and the message key. A route without a
-//!   target drops its events.
+//! - A route's *target* holds the templates for the destination and the message key. A route
+//!   without a target drops its events.
 //! - A *converter* encodes a part of a message as Kafka Connect's class of that name would, such as
 //!   `JsonConverter`.
 //! - A column of *pairs* holds a list of names with binary values, such as headers from a Cassandra
 //!   map.
 //! - A column's *declaration* is its details from the catalog, such as its precision and default.
-//! - A shape's *plan* has the routes and the ordering key, bound to that shape.
 //!
 //! Before its first use, a route or template is *bound* to a shape, which resolves its column names
 //! to indexes. A shape can lack a column, because its rows were written before that column was
-//! added.
+//! added. A shape's *plan* has the routes and the ordering key, bound to that shape.
 //!
 //! ```text
 //!  RouteConfig ── bind, once for each shape ─────────▶ Route

@@ -6,10 +6,11 @@
 //! login has its own lookup, so nothing is cached that could expire. The SQS and SNS sinks instead
 //! sign every request, with a [`Signer`] from their [`CredentialCache`].
 //!
-//! [`identity`] looks up the credentials with AWS's SDK, for which [`connector`] is the HTTP client
-//! and [`session_name`] supplies the name of an STS role session. [`container`] fetches the
-//! credentials of an ECS or EKS container without the SDK. [`endpoint`] reads which endpoint the
-//! environment selects for SQS or SNS.
+//! - [`identity`] looks up the credentials with AWS's SDK.
+//! - [`connector`] is the SDK's HTTP client.
+//! - [`session_name`] supplies the name of an STS role session.
+//! - [`container`] fetches the credentials of an ECS or EKS container without the SDK.
+//! - [`endpoint`] reads which endpoint the environment selects for SQS or SNS.
 
 mod connector;
 mod sdk_error;
@@ -201,8 +202,7 @@ mod tests {
         ] {
             assert!(url.contains(part), "{url}");
         }
-        // A token is valid for `TOKEN_LIFETIME`, unless its credentials expire sooner, as they do
-        // in the second case.
+        // A token is valid for `TOKEN_LIFETIME`, unless its credentials expire sooner.
         assert_eq!(expires, unix_time(SIGNED_AT_SECONDS + 900));
         let (_, expires) = sign_msk_token(
             &identity(NO_SESSION_TOKEN, Some(unix_time(SIGNED_AT_SECONDS + 60))),

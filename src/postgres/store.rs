@@ -6,24 +6,24 @@
 //! - A relay has two rows in `pgoutbox.relay`. The *relay row* is named after the slot, and the
 //!   *state row* is `<slot>/state`.
 //! - The *epoch* is a fencing token in the relay row, which each session raises when it takes the
-//!   relay over. A write is *fenced* if it has no effect once the epoch has changed, or the server
-//!   has restarted or failed over. A [`parked::EpochHolder`], usually called `holder`, is a
-//!   session's claim to one epoch. Its `server_run` identifies the server and its last start.
-//! - The *lease* reserves the right to send rows from the tables for one process, until a given
-//!   time.
+//!   relay over. A *fenced* write has no effect after a change of epoch, a server restart or a
+//!   failover. A [`parked::EpochHolder`], usually called `holder`, is a session's claim to one
+//!   epoch. Its `server_run` identifies the server and its last start.
+//! - Only the process that holds the *lease* may send rows from the tables, until the lease
+//!   expires.
 //! - The [`state::State`] has two parts. The *checkpoint* has the relay's position, and the *shared
 //!   progress* of all tables that are not pinned. The *registry* has one *entry* per table, and
 //!   other facts that rarely change. A pinned table's entry has a [`state::Pin`], which says why
-//!   the table is pinned and which read ends that.
-//! - A *progress* says which rows are processed: those whose transaction its snapshot sees, and
-//!   those whose `xmin` is below its *progress horizon*, a transaction ID.
+//!   the table is pinned and how its missed rows will be read.
+//! - A *progress* has a snapshot, and a transaction ID called the *progress horizon*. A row is
+//!   processed if the snapshot sees its transaction, or if its `xmin` is below the horizon.
 //! - State is *trusted* if it was written in this database, and not restored from a dump. It is
 //!   *current* unless an earlier release has run since it was written.
 //! - An *earlier release* is an older version of pgoutbox, which may run again after a downgrade.
 //!   It may use *format 1* of the state, and then resumes from the *mirror*, a copy of the progress
 //!   in the relay row.
-//! - A table's *order column* is its identity or serial column, by which reads sort its rows. Its
-//!   `xid` column has the transaction that inserted each row.
+//! - Reads sort a table's rows by its order column. [`table`](super::table) defines that column and
+//!   the `xid` column.
 //! - A *round* is one pass of polling over all tables.
 //! - A write's *barrier* is the WAL position that must be durable before the relay may confirm the
 //!   events that depend on the write.
@@ -35,7 +35,8 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `state` | The progress per table and its transitions, without I/O |
-//! | `stored`, `write`, `view` | Reading and writing that state, and reading it together with the tables and the slot |
+//! | `stored`, `write` | Reading and writing that state |
+//! | `view` | Reading the state together with the tables and the slot |
 //! | `format`, `import`, `mirror` | The state's versions, upgrades from older ones, and a copy in the older format for a downgrade |
 //! | `schema`, `access` | Which state tables exist, and the fixes for missing tables or privileges |
 //! | `owner`, `own_transactions` | The current session's handle for writing the state, and the IDs of the transactions that did so |

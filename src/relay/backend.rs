@@ -44,8 +44,8 @@ pub trait Backend {
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
 
     /// Checks that [`Backend::open`] would succeed once the running relay has stopped. A backend
-    /// overrides this if its preflight leaves something for `open` to find out, which in a
-    /// reload would be too late.
+    /// overrides this if `open` can fail for reasons that its preflight does not check. A reload
+    /// must find those before it stops the running relay.
     async fn check_reload(&self, config: &Config) -> Result<(), Failure> {
         self.preflight(config).await.map(drop)
     }
@@ -105,9 +105,8 @@ pub struct OpenContext<'a, S = SourceConfig> {
     pub metrics: &'a Arc<Metrics>,
     /// Records the recent history that the web UI shows, such as the activity log.
     pub journal: &'a Journal,
-    /// Whether the relay is still halted by a [`RecurringFailure`] of an earlier session, because
-    /// no session has read past its position since. The status should then keep showing the
-    /// halt, and not a normal start.
+    /// Whether an earlier session's [`RecurringFailure`] still halts the relay. The status should
+    /// then keep showing the halt, and not a normal start.
     pub has_recurring_failure: bool,
     /// While `open` waits for another process to release the stream, it sends here the state that
     /// the status should show. It sends [`State::Starting`] once this relay owns the stream

@@ -1,5 +1,6 @@
 //! Checks that no payload reaches a log, an alert, a span or an unauthenticated endpoint during a
-//! chaos walk. Every payload contains a marker, for which the check searches.
+//! chaos walk. Every payload contains a marker, for which the check searches. The action
+//! [`quote_rows`] tries to provoke a leak.
 
 use std::fs;
 
@@ -19,7 +20,6 @@ const SQLSTATES: [&str; 5] = ["P0001", "23514", "42501", "55P03", "40001"];
 
 impl Walk<'_> {
     pub fn check_leaks(&mut self) -> Result {
-        // Each output is a pair of its origin and its content.
         let mut outputs = Vec::new();
         for instance in self.relays.iter().flat_map(|it| &it.instances) {
             for path in UNAUTHENTICATED_ENDPOINTS {
@@ -50,10 +50,10 @@ impl Walk<'_> {
     }
 }
 
-/// This action makes PostgreSQL quote rows in its errors. For two seconds, a constraint or a
-/// trigger rejects the relay's writes to the first table: moves of scheduled events, marks and
-/// deletions. Returns whether the action was possible.
-pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
+/// Makes PostgreSQL include row contents in its errors. For two seconds, a constraint or a trigger
+/// rejects the relay's writes to the first table: moves of scheduled events, marks and deletions.
+/// Returns whether the action was possible.
+pub fn quote_rows(walk: &mut Walk, _relay_index: usize) -> Result<bool> {
     // The action needs the schedule table, from which the relays move due events to the first
     // table.
     if !walk.has_schedule() {
@@ -88,8 +88,7 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     let first_table = Some(0);
     let event_count = 2;
     walk.write_to(first_table, Kind::Plain, event_count)?;
-    // Schedule a few events. Like every action, `schedule` takes a relay's index, but it does not
-    // use it.
+    // Like every action, `schedule` takes a relay's index, but it does not use it.
     let ignored_relay = 0;
     super::actions::scheduling::schedule(walk, ignored_relay)?;
     walk.make_scheduled_events_due()?;

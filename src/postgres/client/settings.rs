@@ -117,8 +117,8 @@ impl Settings {
     ) -> Result<Self, Failure> {
         let explicit = conninfo::parse_pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
-        // Name an unknown key only if it cannot be part of a password. `keys::check` rejects the
-        // other unknown keys below.
+        // An unknown key can be the rest of an unquoted password, as in `password=my secret=1`.
+        // `keys::check` rejects such a key below, without naming it. Other unknown keys are named.
         if let Some(key) = conninfo::printable_unknown_key(&explicit) {
             let is_printable = true;
             return Err(keys::unknown_key_failure(key, is_printable));
@@ -208,8 +208,8 @@ fn parse_servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
     hosts.into_iter().zip(ports.into_iter().cycle()).map(server).collect()
 }
 
-/// Parses a port. The error does not quote the value, which is part of the password if that has an
-/// unescaped `/`.
+/// Parses a port. The error omits the value, because a malformed URL such as
+/// `postgres://user:secret/db` has its password in the port's position.
 fn parse_port(value: &str) -> Result<u16, Failure> {
     if value.is_empty() {
         return Ok(DEFAULT_PORT);
@@ -238,7 +238,6 @@ mod tests {
     use super::*;
     use crate::primitives::failure::FailureClass;
 
-    /// Parses `text` without a separate password, and with an empty environment.
     fn parse(text: &str) -> Settings {
         Settings::parse_with_environment(text, None, &|_| None).unwrap()
     }

@@ -7,8 +7,7 @@
 //! needs no DDL: `polled` is the checkpoint, `resend` is the registry, and `epoch` is the ID of the
 //! transaction that wrote the row.
 //!
-//! The state is written only if the epoch is the expected one, and the server has neither restarted
-//! nor failed over.
+//! Every write of the state is [fenced](super).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +41,7 @@ const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local";
 const LOCK_RELAY_ROW: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
 
 /// Inserts the relay row. It sets only the columns that even the oldest version of the table
-/// (format 0) has. The timeline is informational, and is 1 until the relay first streams.
+/// (format 0) has. The timeline is informational, and is 1 until [`set_timeline`] updates it.
 /// `created_at` is set only if the relay created the slot (`$3`).
 const CREATE_RELAY: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at)
@@ -78,9 +77,10 @@ WHERE slot = $1";
 ///
 /// The final `set_config` has the same effect as [`LOCAL_COMMIT`].
 ///
-/// [`StateWrite::run`] lists the parameters. It replaces `$incarnation$` with a condition that the
-/// server has neither restarted nor failed over, and `$is_original$` with a condition that the
-/// state row was not restored from a dump.
+/// [`StateWrite::run`] supplies the parameters, and fills in two conditions:
+///
+/// - `$incarnation$` holds if the [`ServerRun`] is unchanged: there was no restart or failover.
+/// - `$is_original$` holds if the state row was not restored from a dump.
 const WRITE_STATE: &str = "\
 WITH owner AS MATERIALIZED (
     SELECT FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND $incarnation$ FOR NO KEY UPDATE
@@ -117,9 +117,10 @@ pub(super) struct StateWrite<'a> {
     /// the lease.
     pub(super) owns_epoch: bool,
     /// How long this process holds the lease from now on. Zero releases the lease, and `None`
-    /// leaves it unchanged. Commands pass `None`: a polling relay that has lost its ownership
-    /// to a command may keep sending until its lease expires, so the next relay must still
-    /// wait for that lease.
+    /// leaves it unchanged.
+    ///
+    /// Commands pass `None`, so that the next relay still waits for the existing lease. Even after
+    /// a command has taken ownership, a polling relay may keep sending until its lease expires.
     pub(super) lease: Option<Duration>,
 }
 
@@ -345,6 +346,7 @@ pub async fn record_slot(session: &SqlSession, slot: &str, position: Lsn) -> Res
     session.query(WRITING, sql, &[&slot, &position.to_string()]).await.map(drop)
 }
 
+/// Records the server's WAL timeline in the relay row.
 pub async fn set_timeline(session: &SqlSession, slot: &str, timeline: u32) -> Result<(), Failure> {
     // `set_config` has the same effect as `LOCAL_COMMIT`.
     let sql = "UPDATE pgoutbox.relay SET timeline = $2, updated_at = now() WHERE slot = $1 AND timeline <> $2

@@ -1,11 +1,11 @@
 //! Reads a table by ranges of blocks, for retention, the audit and `verify`.
 //!
-//! This needs no index, and each statement is short, so no snapshot holds VACUUM back. The length
-//! of the range adapts to how long each *step* takes, from the first read of a range to the move to
-//! the next. A table rewrite moves rows between blocks, so it fails the scan.
+//! This needs no index, and each statement is short, so no snapshot holds VACUUM back. A *step* is
+//! all the work on one range, including the caller's. Fast steps lengthen the range, and slow ones
+//! shorten it. A table rewrite moves rows between blocks, so it fails the scan.
 //!
-//! A *file* is the heap of a plain table, a partition or an inheritance child. The submodule
-//! `files` describes each as a [`TableFile`].
+//! A *file* is the heap of a plain table, a partition or an inheritance child
+//! ([`TableFile`]).
 
 mod files;
 
@@ -152,7 +152,6 @@ impl BlockScan {
     pub fn remaining_bytes(&self) -> u64 {
         let mut bytes = 0;
         for (index, segment) in self.segments.iter().enumerate() {
-            // Only the first segment is partly read.
             let next_block = if index == 0 { self.range_start } else { 0 };
             for file in &segment.files {
                 bytes += file.bytes_from(next_block);
@@ -180,6 +179,7 @@ impl BlockScan {
         let end = self.range_start + self.range_blocks;
         let range = Condition::from_sql(format!("ctid >= '({start},0)' AND ctid < '({end},0)'"));
         let rows_in_range = self.segments.front().map(|segment| range.and(&segment.rows));
+        // `any` turns `None` into a false condition.
         Condition::any(rows_in_range)
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A sink can give a [`Failure`] a *scope*, which says what is at fault, and a *kind*, which says
 //! how the delivery failed. If they are not set, they are derived from the failure's error code and
-//! its [`FailureClass`], such as transient or poison. That also serves a failure that is loaded
-//! with a parked event: the database stores its class and code, but not its scope or kind.
+//! its [`FailureClass`], such as transient or poison. They are also derived for a parked event's
+//! failure, because the database stores its class and code, but not its scope or kind.
 
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ pub enum FailureKind {
     TimedOut,
 }
 
-/// The details that a sink has added to a failure, which keeps them in `parts.delivery`. If the
-/// scope or the kind is `None`, `default_scope_and_kind` supplies it.
+/// The details that a sink has added to a failure. If the scope or the kind is `None`,
+/// `default_scope_and_kind` supplies it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Classification {
     scope: Option<FailureScope>,
@@ -119,8 +119,6 @@ impl Failure {
         self.kind() != FailureKind::Rejected
     }
 
-    /// Derives a scope and a kind from the failure's class and error code, for use where the sink
-    /// has not set them.
     fn default_scope_and_kind(&self) -> (FailureScope, FailureKind) {
         match (self.class(), self.error_code()) {
             // A timestamp that Kafka rejects today may be accepted tomorrow. The event is at fault,

@@ -1,11 +1,11 @@
 //! Tests that pgoutbox, with a configuration imported from a Debezium connector, produces the same
 //! records as Debezium.
 //!
-//! Each *case* in `tests/parity` has a connector's settings, rows, the records that Debezium
-//! produced from them, and a list of the intended differences with their reasons.
+//! Each *case* in `tests/parity` has outbox rows, a connector's settings, the records that Debezium
+//! produced from them, and the intended differences with their reasons.
 //!
-//! `Fixture::run_cases` writes the cases' rows, has the given function deliver them, and returns
-//! each case's `Outcome`: its records, and any failure. A case is *prepared* once its rows are
+//! `Fixture::run_cases` writes the cases' rows, calls a function to deliver them, and returns each
+//! case's `Outcome`: its records, and any failure. A case is *prepared* once its rows are
 //! committed.
 //!
 //! `relays` runs Debezium or pgoutbox, and `record` removes from their records whatever differs

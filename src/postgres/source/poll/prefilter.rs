@@ -18,8 +18,8 @@ use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for new rows";
-/// `LOOKUP` makes the planner prefer indexes, and a generic plan is reused between executions. The
-/// short lock timeout keeps a locked table from delaying the others.
+/// The filter's statements prefer indexes, and reuse one plan for all executions. The short lock
+/// timeout keeps a locked table from delaying the others.
 const LIMITS: Limits =
     Limits::LOOKUP.with(QuerySetting::GenericPlan).with_lock(Duration::from_millis(20));
 /// These errors mean that a prepared statement is missing or exists already, which reveals an
@@ -31,8 +31,7 @@ const SHARED_SESSION_ERRORS: [SqlState; 2] =
 /// after a reconnect.
 #[derive(Debug, Default)]
 pub(super) struct Prefilter {
-    /// Whether the connection reaches the server without a pooler. It is `None` until that is
-    /// first needed.
+    /// The result of [`Self::is_direct`], or `None` before its first call.
     is_direct: Option<bool>,
     /// The query that is prepared for each chunk of tables, by the chunk's index, or `None` if
     /// there is none yet.
@@ -40,8 +39,8 @@ pub(super) struct Prefilter {
 }
 
 impl Prefilter {
-    /// Returns the OIDs of those `tables` that certainly have no new rows: none from a transaction
-    /// that their stored progress lacks.
+    /// Returns the OIDs of those `tables` that certainly have no new rows. A row is new if the
+    /// table's progress does not cover it.
     ///
     /// The result is empty behind a pooler. It is also empty for so few tables that the caller can
     /// test them all with one ordinary statement.

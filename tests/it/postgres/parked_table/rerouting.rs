@@ -1,5 +1,5 @@
 //! Tests that after a change of routes or table names, parked events move to the queue that a new
-//! event of their key would join.
+//! event of their key would join, and that retention still finds their outbox rows.
 //!
 //! The fixture parks events for the sink `events`, which its configuration does not have, so
 //! rerouting changes their sink.
@@ -34,8 +34,7 @@ async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server
     // which tests its escaping.
     let events: Vec<_> = (0..2100).map(|n| fixture.event(place_at(1, n), Some("a\\b"))).collect();
     fixture.park(&events).await;
-    // This closure returns the rows' `xmin`s, which stay the same if the second run rewrites
-    // nothing.
+    // Rerouting a second time must rewrite no row, so the `xmin`s must stay the same.
     let reroute = async || {
         parked::reroute(&fixture.session, &fixture.holder, &fixture.config.postgres().unwrap())
             .await
@@ -76,16 +75,16 @@ async fn parking_a_halted_event_updates_its_sink(server: Server) {
     assert_eq!(queues(&fixture).await, ["outbox 2"]);
 }
 
-/// The event is stored without its oversized payload, so retention must keep its outbox row.
+/// Retention must keep the outbox row of an event that was parked without its oversized payload,
+/// even after the row's table and ID column are renamed.
 async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
     let fixture = Fixture::new(server).await;
     fixture
         .sql()
         .run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id")
         .await;
-    // The event was parked while the table was still named `outbox`, and its ID column `id`. The
-    // event ID `a` lacks the trailing spaces that the column's value has, so it does not match the
-    // outbox row. Retention must instead use the column value that was stored with the event.
+    // The event has the old names, `outbox` and `id`. Its event ID `a` lacks the column's trailing
+    // spaces, so retention must match the row by the column value that was stored with the event.
     // `Omitted` stands for a payload of that many bytes that was not stored.
     let row = fixture.row(
         "public",

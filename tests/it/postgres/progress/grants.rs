@@ -40,7 +40,7 @@ async fn a_replaced_table_keeps_its_order_however_it_is_repaired(
     fixture.wait_processed().await;
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
 
-    // If the table is only published, event 4 waits for the grant.
+    // Publish the table without granting `SELECT`. Event 4 must wait for the grant.
     fixture.run_sql(REPLACE_OUTBOX).await;
     fixture.insert_event(3).await;
     fixture.run_sql(PUBLISH_OUTBOX).await;
@@ -61,6 +61,7 @@ async fn a_replaced_table_keeps_its_order_however_it_is_repaired(
     expect_first_deliveries(&relay, &[1, 2, 3, 4, 5, 6]).await
 }
 
+/// New tenants wait for their grants only until some tenant has streamed without a grant.
 async fn a_new_tenant_waits_for_its_grant_until_one_has_gone_without(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -105,8 +106,8 @@ async fn column_grants_do_not_stall_the_stream(fixture: Fixture) -> ScenarioResu
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
-/// Creates and publishes a table without a grant. The slot lacks the event `missed`, and has the
-/// next one.
+/// Creates a table without a grant. Inserts event `missed` before publishing the table, and the
+/// next event afterwards.
 async fn add_tenant_with_gap(fixture: &Fixture, table: &str, missed: u32) {
     fixture.run_sql(&format!("CREATE TABLE {table} (LIKE outbox INCLUDING ALL)")).await;
     fixture.run_sql(&insert_event_sql(table, missed)).await;
