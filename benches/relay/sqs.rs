@@ -1,5 +1,5 @@
-//! Measures how fast the SQS sink, with its default settings, delivers a backlog of 10,000 keys to
-//! a mock FIFO queue at a round trip of 20 ms.
+//! Measures how fast the SQS sink, with its default settings, delivers a backlog to a mock FIFO
+//! queue. The events are spread over 10,000 keys, and a round trip takes 20 ms.
 //!
 //! | Benchmark | Quota | Reference |
 //! |---|---|---|
@@ -24,8 +24,8 @@ const EVENTS_PER_BATCH: u32 = 10;
 const CONCURRENT_CALLS: usize = 32;
 const QUOTA_CALLS_PER_SECOND: u32 = 300;
 const MAX_BACKLOG_EVENTS: u64 = 150_000;
-/// These events take 20 s under the quota, which is long enough for the relay to park one that
-/// keeps failing.
+/// These events take 20 s under the quota. That is long enough to show whether repeated throttling
+/// makes the relay park events.
 const MAX_QUOTA_EVENTS: u64 = 60_000;
 
 struct SqsRun {
@@ -82,8 +82,7 @@ fn record(report: &mut Report, name: &str, reference_rate: f64, runs: &Runs<SqsR
         run.calls.throttled_calls as f64
     });
 
-    // This is the total of all runs, because a median would hide a single run that has parked
-    // events.
+    // Sum all runs, because a median would hide a single run that has parked events.
     let parked_events = runs.current_build.iter().map(|run| run.parked_events).sum();
     report.record_absolute(&format!("{name}/parked"), parked_events, "events");
 }

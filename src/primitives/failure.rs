@@ -144,8 +144,8 @@ impl Failure {
         self
     }
 
-    /// Records that the failure follows from the column hold on `column`. One hold fails many
-    /// operations, whose messages differ, and reports use this name to state it only once.
+    /// Records that the failure follows from the column hold on `column`. A hold causes many
+    /// failures with different messages. The column's name lets a report show them as one.
     #[must_use]
     pub fn with_held_column(mut self, column: &str) -> Self {
         self.parts.held_column = Some(column.to_owned());

@@ -139,10 +139,9 @@ async fn horizon_of_added_table(
         return Ok(None);
     }
 
-    // A table also gets a later horizon when a lost slot is recovered or its row filter changes.
-    // Unlike a newly added table, it then has receipts from before that horizon, so search for any
-    // such receipt, whenever its event was created. `written` is the period in which the receipt
-    // was stored, and `None` sets no limit.
+    // Search for any receipt that was written before the table's horizon. A newly added table has
+    // none. Such a receipt shows that the horizon has moved, because a lost slot was recovered or
+    // the table's row filter has changed.
     let written_before_horizon =
         ReceiptFilter { written: (None, Some(table_horizon.time)), created: None };
     for source in ReceiptSource::of_table(sources, table, state) {

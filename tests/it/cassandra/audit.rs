@@ -1,5 +1,4 @@
-//! Tests the audit of *stray* rows: rows in a partition or bucket where the relay does not look for
-//! them.
+//! Tests the audit of stray rows, which are in a partition or bucket where the relay does not look.
 
 use serde_json::{Value, json};
 
@@ -121,10 +120,10 @@ async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
         .keyspace
         .insert(OutboxRow { bucket: consumed.bucket, ..OutboxRow::aged(2, 0, 3 * 3600) })
         .await;
-    // The next two rows are not inserted, and only provide offsets. They stand for the present, and
-    // for an earlier consumer of the group, which stopped 15 minutes ago in all four
-    // partitions. `init` *adopts* that consumer's offsets as the relay's start.
+    // This row is not inserted. It only provides an offset for the current time.
     let present = OutboxRow::new(0, 0);
+    // An earlier consumer of the group stopped 15 minutes ago in all four partitions. `init` adopts
+    // that consumer's offsets as the relay's start.
     fixture.keyspace.commit_offsets("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
     run_successfully(&fixture.settings, "init");
 

@@ -50,9 +50,9 @@ pub(crate) struct RabbitReader {
     /// Consumes the classic and quorum queues, and publishes the end markers. It is `None` while
     /// disconnected.
     queue_subscription: Option<Subscription>,
-    /// Consumes the streams. They have their own connection, because it is replaced whenever it is
-    /// idle. Replacing a live consumer of a queue would change the order: the new one gets
-    /// later messages before the old one's are requeued.
+    /// Consumes the streams, and is replaced whenever it is idle. Classic and quorum queues must
+    /// not share it, because their new consumer would get later messages before the old one's are
+    /// requeued.
     stream_subscription: Option<Subscription>,
     inbox: Arc<Inbox>,
     messages: Vec<Message>,
@@ -228,8 +228,8 @@ impl RabbitReader {
             let cursor =
                 self.queues.iter_mut().find(|cursor| cursor.queue == message.queue).unwrap();
             if let Some(offset) = message.offset {
-                // A replaced consumer and its successor can both deliver an offset, which the
-                // stream has only once.
+                // Skip a known offset, because a replaced consumer and its successor can both
+                // deliver it.
                 if cursor.next_stream_offset.is_some_and(|next| offset < next) {
                     continue;
                 }

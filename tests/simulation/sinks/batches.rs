@@ -237,9 +237,8 @@ impl Client {
             .any(|id| self.is_poison(&self.in_flight[self.in_flight_index(*id)].message))
     }
 
-    /// Rejects a batch that contains a poison event, and replaces the producer. That identifies the
-    /// event only if it was alone in its batch. Otherwise, the relay must send the events again
-    /// one by one.
+    /// Rejects a batch that contains a poison event, and replaces the producer. If the batch has
+    /// several events, the relay must send them again one by one to find the poison event.
     fn reject_batch(&mut self, batch: &RecordBatch) {
         let &[id] = batch.ids.as_slice() else {
             self.reset(Pace::OneByOne);

@@ -206,7 +206,8 @@ impl ResendTable {
     /// the SQL that sorts the rows, stays the same.
     pub(super) fn layout(&self) -> TableLayout {
         let mut signature = format!("{}, {}", self.key, self.place);
-        // The same SQL sorts differently once another column has taken one of its names.
+        // Add the column's number if its name was reused. A migration can give a name to another
+        // column, and the same SQL then sorts differently.
         for (name, number) in self.table.columns_mentioned_in(&signature) {
             if self.table.resolver.history().was_name_reused(&name) {
                 signature += &format!(", {name} is column {number}");
@@ -348,10 +349,9 @@ impl ResendTable {
             format!("'{{{}}}'::bigint[]", numbers.join(","))
         };
 
-        // The query takes each key's rows from its first selected place on. The rows of one
-        // transaction share a place if that is their creation time. `WITH TIES` keeps them
-        // together, and `tie` sorts them by a numeric ID, or else by their inserting
-        // statement and physical location.
+        // The query takes each key's rows from its first selected place on. If places are creation
+        // times, the rows of one transaction have the same place. `WITH TIES` keeps those rows
+        // together, and `tie` sorts them.
         let sql = format!(
             "SELECT key, place, id
              FROM (SELECT its.key, its.place, its.id, its.tie

@@ -56,7 +56,6 @@ impl Parker {
             // The event is still in the store, so its queue only has to note that it must be loaded
             // again.
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
-            // The resend is told that its event was not sent.
             Origin::Resent(ticket) => resent::on_blocked(cx, self, ticket, &event),
             // Dropping a lookahead probe loses nothing. A session never confirms what its lookahead
             // has read, so the source will deliver the event again after the session is reopened.
@@ -95,9 +94,9 @@ impl Parker {
     /// Opens the circuit breakers that are due, and retries the destinations whose `Retry-After`
     /// has ended.
     ///
-    /// It also frees the window from a hanging broker. A sink's client gives back the timed-out
-    /// events of its stalled partitions, so that they can be parked. It does so under WAL pressure,
-    /// or if the window is full and over a quarter of the events in it are that sink's.
+    /// This method also withdraws the timed-out events of a sink's stalled partitions, so that they
+    /// can be parked. That happens under WAL pressure, or if the window is full and over a quarter
+    /// of the events in it are that sink's.
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
         let is_full = self.is_window_full(cx);
         let is_half_full = self.is_half_full(cx);
@@ -139,8 +138,8 @@ impl Parker {
             // retries have ended. A test event is such a retry and would delay them, so
             // no test event stays queued then.
             let may_test = cx.shutdown.is_running() && !self.has_request();
-            // Test events may take at most a quarter of the window, but a single one is always
-            // allowed.
+            // Test events have the same limit as the probes of failure groups. They may take at
+            // most a quarter of the window, but a single one is always allowed.
             let mut test_events_left =
                 MAX_PROBES_PER_SINK.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {

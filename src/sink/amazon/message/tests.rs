@@ -61,8 +61,8 @@ fn event(value: &[u8], headers: &[(&str, &str)]) -> RoutedEvent {
     }
 }
 
-/// Builds an event with the nine headers of its own that a message has room for, followed by
-/// `more`. The tenth attribute is reserved for the headers that the relay adds.
+/// Builds an event with nine headers, followed by `more`. Nine is the limit, because a message
+/// allows ten attributes, and one is reserved for the relay's headers.
 fn event_with_nine_headers_and(more: &[(&str, &str)]) -> RoutedEvent {
     let nine = ["a", "b", "c", "d", "e", "f", "g", "h", "i"].map(|name| (name, "1"));
     event(b"x", &[nine.as_slice(), more].concat())
