@@ -123,8 +123,7 @@ async fn plan_with_session(
             continue;
         }
 
-        // The drop is refused while a relay runs. It is also refused if events are undelivered,
-        // unless a trial would only print them.
+        // Undelivered events are no reason to refuse if a trial would only print them.
         let found = if options.trial.as_ref().is_some_and(|trial| trial.only_prints) {
             relay.refusal_while_running(&session).await
         } else {
@@ -248,9 +247,9 @@ async fn find_relays_to_drop(
         }
 
         // Passing a slot name to `RelayToDrop::find` authorizes dropping that slot, even if the
-        // relay did not create it. The name is therefore withheld for a configured,
-        // unsharded relay, unless a reshard has recorded that it had a slot. If that relay
-        // polled, a slot with its name belongs to another client.
+        // relay did not create it. A reshard from or to one shard adds an unsharded relay to this
+        // loop. If that relay polled, a slot with its name belongs to another client. For the
+        // configured set, pass that name only if the reshard has recorded a slot.
         let replaced_unsharded_relay_had_slot =
             members.replaced().is_some_and(|replaced| replaced.of == 1 && replaced.has_slots);
         let owns_slot = shard.count > 1 || replaced_unsharded_relay_had_slot;

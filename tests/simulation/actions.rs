@@ -4,8 +4,7 @@
 //! only in scripts. An action that does not apply does nothing, so a failing history can be shrunk
 //! by removing any of its actions.
 //!
-//! The *standby* here is the database's synchronous standby server. The `Expect…` actions are
-//! assertions.
+//! The *standby* here is the database's synchronous standby server.
 
 use std::fmt;
 
@@ -26,8 +25,7 @@ impl fmt::Display for History {
 /// A deviation from the default configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Setting {
-    /// Sets the routes' policy `refused`, which decides what happens to a rejected event, to this
-    /// value.
+    /// Sets the routes' policy `refused`, for rejected events, to this value.
     Refused(&'static str),
     /// The routes send rejected events to a dead-letter topic.
     DeadLetterTopic,
@@ -64,8 +62,8 @@ pub enum Setting {
     /// The payloads' JSON Schema is in a registry, which has two versions of it. A relay process
     /// knows only the first version until it refreshes the schema.
     Registry,
-    /// The server limits the age of its log, so the length of an outage starts the parking, and the
-    /// WAL budget is never reached.
+    /// The relay parks events once an outage has lasted too long, as when the database limits the
+    /// age of its WAL. The WAL budget is unlimited.
     MaxOutage,
     /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose
     /// last record is two hours old.
@@ -197,12 +195,11 @@ pub enum Action {
     Isolate(Topic, Degradation),
     /// Ends `Deny`, `Unavailable` and `Degrade`.
     Allow(Topic),
-    /// If the relay is idle: all topics of this broker become unavailable, the other broker goes
-    /// down, and this many events are committed. The relay must report `blocked` and park
-    /// nothing.
+    /// Checks that an idle relay reports `blocked` and parks nothing in an outage. This broker's
+    /// topics become unavailable, the other broker goes down, and this many events are committed.
     Outage(Broker, u8),
-    /// Begins like `Outage`, with this broker also down if the flag is set, and then writes more
-    /// WAL than the budget. The confirmed position must pass every event.
+    /// Runs `Outage`, and then exceeds the WAL budget. The confirmed position must pass every
+    /// event. If the flag is set, both brokers are down.
     LongOutage(Broker, u8, bool),
     /// Other tables write this many bytes of WAL.
     OtherWal(u64),
@@ -245,7 +242,7 @@ pub enum Action {
     Retry(usize),
     /// An operator skips one rejected or stored event.
     Skip(usize),
-    /// Skips the events that only an operator can resolve.
+    /// An operator skips the unroutable events, and dead letters that fill a small store.
     SkipUndeliverable,
     /// Starts or continues a resend. The number has two uses, so that one random value can vary
     /// both cases:

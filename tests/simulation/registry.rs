@@ -54,6 +54,7 @@ impl LoadedSchema {
     pub fn new(now: Instant) -> Self {
         let first_version = VERSIONS.with(|versions| versions[0].clone());
         let follows_new_versions = true;
+        // Enforce encryption rules, which count as loaded at `now`.
         let subjects = Subjects::single("payload", [first_version].into(), follows_new_versions)
             .enforcing_rules(now);
         Self {
@@ -83,19 +84,17 @@ impl LoadedSchema {
         // All topics share one subject, so the empty topic name finds it, here and below.
         let subject = self.subjects.of_topic("");
         if let Some(started_at) = self.refreshing_since.take() {
-            // The registry answers with its latest version.
             let latest = if self.has_encryption_rule {
                 encrypted_version()
             } else {
                 VERSIONS.with(|versions| versions[1].clone())
             };
+            // An encryption rule in the latest version must hold back every event of the subject.
             self.subjects.update_hold(&subject, started_at, latest.encryption_failure.clone());
             let is_loaded = subject.versions().iter().any(|it| it.id == latest.id);
             let added = if is_loaded { Vec::new() } else { vec![latest] };
             self.subjects.end_refresh(&subject, started_at, Ok(added));
 
-            // While the latest version has an encryption rule, the subject must reject every event,
-            // which is called an *encryption hold*.
             let selected = self.subjects.try_versions("", |version| Ok(version.id));
             let is_held = selected.is_err();
             assert_eq!(is_held, self.has_encryption_rule, "the hold does not match the rule");

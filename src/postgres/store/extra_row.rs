@@ -119,7 +119,8 @@ impl<T: ExtraRowContent> ExtraRow<T> {
     /// Creates the row if necessary, and locks it until the caller's transaction ends. `doing`
     /// describes the operation in error messages.
     pub(super) async fn lock(&self, session: &SqlSession, doing: &str) -> Result<(), Failure> {
-        // Insert an empty row unconditionally. If the row exists, the update locks it.
+        // Insert a row with the content `NULL`, under the condition `true`. If the row exists, the
+        // update locks it.
         let insert = self.insert_sql("NULL", "true");
         let sql = format!("{insert} ON CONFLICT (slot) DO UPDATE SET updated_at = now()");
         session.query(doing, &sql, &[]).await.map(drop)
@@ -143,8 +144,7 @@ impl<T: ExtraRowContent> ExtraRow<T> {
     }
 
     /// Writes the row if it still contains `expected`, and the SQL `condition` holds. A `content`
-    /// of `None` empties it. Returns a snapshot of the new content, or `None` if nothing was
-    /// written.
+    /// of `None` empties it. Returns the new content, or `None` if nothing was written.
     ///
     /// The comparison and the write are sent as one transaction, so this also works through a
     /// connection pooler. The commit does not wait for a synchronous standby.
@@ -172,6 +172,7 @@ impl<T: ExtraRowContent> ExtraRow<T> {
         Ok(is_written.then_some(new))
     }
 
+    /// Builds SQL that stores `version` as the content if `condition` holds.
     fn upsert_sql(&self, version: &ExtraRowSnapshot<T>, condition: &str) -> String {
         let insert = self.insert_sql(&version.sql(), condition);
         format!(

@@ -116,10 +116,10 @@ pub struct ResendLayout {
     pub database: String,
     /// The OIDs of the tables that the job has finished.
     pub completed_tables: BTreeSet<u32>,
-    /// The rejected rows beyond the cursor, which a resumed job must not send again. The later
-    /// events of such a row's key may already have been resent. If a receiver accepted the row the
-    /// second time, and discarded those later events as duplicates when they came again, the last
-    /// event that it kept would be an old one.
+    /// The rejected rows beyond the cursor. A resumed job must not send them again, because their
+    /// keys could end on an old event. Suppose that event 1 was rejected, and event 2 was
+    /// delivered. On a second attempt, the receiver could accept event 1, and discard event 2 as a
+    /// duplicate.
     pub rejected: BTreeSet<RejectedRow>,
     /// The ordering key at the cursor, while it is unfinished.
     pub key: Option<IncompleteKey>,
@@ -283,9 +283,9 @@ pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     Ok(session.query_opt(ERROR_CONTEXT, sql, &[&slot]).await?.is_some())
 }
 
-/// Stores the progress of `job` unless it has ended or was replaced, and returns whether the stored
-/// job was open, canceled or ended. The progress is merged into the stored JSON, so that a
-/// concurrent cancellation is not overwritten. The caller must have locked the relay's row.
+/// Stores the progress of `job` unless it has ended or was replaced, and returns the stored job's
+/// state. The progress is merged into the stored JSON, so that a concurrent cancellation is not
+/// overwritten. The caller must have locked the relay's row.
 pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<JobState, Failure> {
     let sql = "UPDATE pgoutbox.relay SET resend = resend || $2::text::jsonb || jsonb_build_object('layout', $3::text::jsonb)
                WHERE slot = $1 AND resend ->> 'ended_at' IS NULL AND resend -> 'asked_at' = $4::text::jsonb
@@ -320,6 +320,7 @@ pub async fn save_fenced(
         None => JobState::Ended,
     };
     incomplete::apply_edits(session, set, edits).await?;
+    // Commit these writes, and leave the relay's `State` unchanged.
     transaction.commit_without_saving().await?;
     Ok(state)
 }

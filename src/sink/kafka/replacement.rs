@@ -114,8 +114,8 @@ impl Replacer<'_> {
         if is_backpressure && diagnosis.unexplained.is_none() {
             return (reports, THROTTLE_BACKOFF);
         }
-        // Back off only if something has gone wrong without a known cause. Nothing has gone wrong
-        // with the producers in a `Planned` or `Withdrawn` replacement.
+        // Back off only after a failure without a known cause. `Planned` and `Withdrawn` (the relay
+        // took its events back) are not failures.
         let is_explained = !diagnosis.culprits.is_empty()
             || !diagnosis.suspects.is_empty()
             || !diagnosis.closed_topics.is_empty()
@@ -124,9 +124,9 @@ impl Replacer<'_> {
             return (reports, Duration::ZERO);
         }
 
-        // Passing an error code allows the whole sink to be reported as blocked with that error. Do
-        // so only if a failed delivery or producer has caused the replacement. For any
-        // other reason, such as a broker that stopped answering, only back off.
+        // With a `code`, `record_unexplained_failure` may report the whole sink as blocked. Allow
+        // that only if a delivery or a producer has failed. Otherwise, as when a broker has stopped
+        // answering, only back off.
         let code = if why == Replacement::Failed {
             diagnosis.unexplained.or(fatal.map(|(code, _)| code))
         } else {

@@ -74,9 +74,8 @@ impl ServerEvents {
 impl Connector for NatsConnector {
     type Connection = NatsConnection;
 
-    // JetStream remembers a deduplication ID only for a limited time. If `pgoutbox recover` sent
-    // rows again under their old IDs, JetStream would store a key's old events again, but discard
-    // the recent ones as duplicates.
+    // Rows that `pgoutbox recover` sends again need new deduplication IDs. JetStream remembers only
+    // recent IDs, so a key could otherwise end on an old event.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
 
     fn concurrency(&self) -> usize {

@@ -195,7 +195,8 @@ impl<'p> RecordPair<'p, '_> {
                     == ours.get(..TRACE_PREFIX_BYTES).unwrap_or(ours)
             }
             _ if self.has_row => theirs == ours,
-            // A stand-in row without a key is a mismatch only if the route never sends a key.
+            // Only Debezium's record has a key. The stand-in row may be the cause, so this is a
+            // mismatch only if the route never sends a key.
             (Part::Key, Some(_), None) => {
                 !matches!(&self.route.target, TargetConfig::Topic { key: None, .. })
             }
@@ -225,9 +226,8 @@ impl<'p> RecordPair<'p, '_> {
                 &self.ours.event,
                 &Transaction::default(),
             );
-            // With a stand-in row, `matches` accepts a null part, because the deleted row may have
-            // had a NULL there. A change that merely makes our part null would
-            // therefore pass for a fix, and must be ruled out.
+            // With a stand-in row, `matches` accepts a null part. A change that merely makes our
+            // part null must not count as a fix.
             event.is_some_and(|event| {
                 self.matches(part, &event) && (self.has_row || part.bytes_in(&event).is_some())
             })
@@ -253,7 +253,8 @@ impl<'p> RecordPair<'p, '_> {
                 (self.setting_path("schema"), None)
             }
             Part::Value => match value.and_then(|value| advice::source_column(row, value)) {
-                // Debezium sent a column, and the route selects its own payload.
+                // Debezium sent a column, and the route's setting `payload` overrides the payload
+                // column.
                 Some(_) if self.route.message.payload.is_some() => {
                     (self.setting_path("payload"), self.suggest_template(part))
                 }

@@ -88,7 +88,7 @@ impl Queries {
                     Response::Catalog(None)
                 }
             }
-            // `sync` runs the surveys of exactly these tables, and returns the outcomes so far.
+            // Start or continue the surveys of `tables`, and cancel all others.
             Query::Survey { state, tables } => {
                 let (_, surveys) = owned?;
                 Response::Surveys(surveys.sync(&state, tables))
@@ -104,8 +104,7 @@ impl Queries {
                         .ok_or_else(|| Failure::transient(error_context))?,
                 )
             }
-            // The response is the first thing that the publication omits, or `None` if it covers
-            // all tables.
+            // Respond with the publication's first defect, such as an omitted table, or `None`.
             Query::Coverage => Response::Coverage(
                 verified_coverage(&self.subscription, session).await?.omissions.into_iter().next(),
             ),

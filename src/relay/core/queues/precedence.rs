@@ -64,13 +64,12 @@ impl Queues {
             return false;
         }
 
-        // Otherwise, an event of a blocked key is recalled, with one exception. If the key is
-        // retrying a page with newer events, those are queued behind this event in the lane, which
-        // is the right order. This event is then recalled only if an even older event of its key is
-        // still stored or held.
+        // Recall the event, unless it is ahead of a page that its key is retrying.
         if !self.precedes_page(id, place) {
             return true;
         }
+        // The event and the page are in the right order in the lane. Recall the event only if an
+        // even older one of its key is still stored or held.
         let first_waiting = key.next_page_start.min(self.first_held_place(id));
         first_waiting < place
     }

@@ -68,8 +68,7 @@ async fn parked_events_keep_their_order_after_a_restore(mut fixture: Fixture) ->
     fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
-    // Let `pgoutbox clean` delete the row, so that after the restore, event 1 exists only as a
-    // parked event.
+    // Delete the row, so that after the restore, event 1 exists only as a parked event.
     fixture.clean_until_empty("outbox").await;
     relay.terminate().await;
 
@@ -134,9 +133,9 @@ async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Fixture) ->
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3, 4]).await
 }
 
-/// Event 9 precedes the parked event 1 in the table, so the backfill must send it first. At its
-/// start, the relay compares the parked events with the rows to backfill. The order must also hold
-/// if that query first fails with a lock timeout (55P03).
+/// The parked event 1 must not overtake event 9, which precedes it in the table and awaits a
+/// backfill. A starting relay compares the parked events with the rows to backfill. Here a lock
+/// makes that query time out at first (55P03).
 async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(9).await;
     fixture.admin_command(&["init"]);
@@ -188,9 +187,8 @@ async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioR
     relay.terminate().await;
     fixture.admin_command(&["recover", "--from", EARLIEST_SNAPSHOT]);
 
-    // A *target* is the stored result of a survey. Its `range` of order values covers only the
-    // filler row. The other fields are neutral: a progress that covers no row, no rows without
-    // an order value, and the lowest transaction ID as the bound on writers.
+    // The `target` is what the backfill must read. Its `range` of order values covers only the
+    // filler row. The other fields have neutral values.
     let target = json!({
         "progress": {"snapshot": "3:3:", "horizon": 0}, "range": [1, 1], "has_unordered": false, "writers_before": 3,
     });
@@ -207,9 +205,9 @@ async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioR
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// Event 1 and a later event of its key are parked but not confirmed. The later event's row is
-/// deleted, so a backfill cannot read it again. Event 2 then falls into a gap, and must not be
-/// delivered before event 1.
+/// Event 2 falls into a gap, and must not overtake event 1, which is parked but not confirmed. The
+/// backfill must therefore read event 1 again. A later parked event of the key must not prevent
+/// that, although its row is deleted.
 async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
     mut fixture: Fixture,
 ) -> ScenarioResult {

@@ -112,7 +112,6 @@ async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
         [("max_wal_size", "32MB"), ("min_wal_size", "32MB"), ("max_slot_wal_keep_size", "2GB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
     let watcher = AlertWatcher::new().await;
-    // The second argument only becomes a part of the database's name.
     let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
     // The thresholds are easy to cross. Retaining about 100 MB of WAL is enough to leave less than
@@ -173,6 +172,7 @@ async fn wal_that_the_next_checkpoint_may_remove_raises_an_alert(server: Server)
     transaction.wait_until_resolved_without_checkpoint(&watcher, name).await;
 }
 
+/// Without `max_slot_wal_keep_size`, the retained WAL can fill the disk.
 async fn unlimited_wal_and_a_disk_that_it_fills_raise_alerts(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_wal_size", "2GB")]).await;
     let watcher = AlertWatcher::new().await;
@@ -283,7 +283,6 @@ async fn a_synchronous_walsender_raises_an_alert(server: Server) {
         admin.alter_system("synchronous_standby_names", "").await;
         Database::create_on(&postgres.cluster(), "sync").await
     };
-    // The rest of the test uses a connection that was opened after that change.
     database.reconnect().await;
     database.create_outbox().await;
     let watcher = AlertWatcher::new().await;

@@ -38,7 +38,8 @@ async fn throttled_and_failed_calls_are_repeated() {
 async fn only_the_failed_and_missing_entries_of_a_batch_are_repeated() {
     for service in [Service::Sqs, Service::Sns] {
         let (server, outbox) = set_up(service).await;
-        // These events, by number, get this result at their first attempt, and are accepted later.
+        // These events fail at their first attempt only. With `InBothLists`, the response lists the
+        // event as both successful and failed.
         let mut first_results = BTreeMap::from([
             (3, EntryResult::InternalError),
             (17, EntryResult::Missing),
@@ -67,8 +68,8 @@ async fn a_batch_that_is_refused_whole_is_sent_entry_by_entry() {
     });
     outbox.insert_many(0..BACKLOG_EVENTS).await;
 
-    // The server accepts only single entries, and refuses event 65 even alone, so that one is
-    // parked. Event 85 has the same key, and waits behind it.
+    // Event 65 is refused even alone, and is parked. Event 85 has the same key, and waits behind
+    // it.
     let _relay = Relay::start(&outbox.settings);
     outbox.wait_settled_with_parked([65, 85]).await;
 
@@ -79,6 +80,7 @@ async fn a_batch_that_is_refused_whole_is_sent_entry_by_entry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_queue_does_not_hold_back_a_healthy_one() {
+    // A missing queue must park its events, even under `refused: drop`.
     let route = json!({"queue": "${aggregate_type}.fifo", "refused": "drop"});
     let (server, outbox) = set_up_with_route(Service::Sqs, route).await;
     server.fail("mail.fifo", "QueueDoesNotExist");
@@ -106,7 +108,7 @@ fn assert_backlog_delivered_once(server: &ScriptedServer) {
 
     let batches = server.batches();
     let largest_batch = batches.iter().map(|batch| batch.entries.len()).max().unwrap();
-    // The sink must have batched events, and both services allow ten entries per batch.
+    // Both services allow ten entries per batch.
     assert!((2..=10).contains(&largest_batch), "the largest batch has {largest_batch} entries");
 
     let mut deduplication_ids = BTreeSet::new();

@@ -66,6 +66,7 @@ async fn either_release_completes_a_resend_of_the_other() {
     }
 }
 
+/// An old `resend` command must report an incomplete key, and a rollback must keep it listed.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it() {
@@ -79,14 +80,12 @@ async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it(
     fixture.outbox.settings.program = old;
     fixture.assert_exit_and_output(1, "resend --all", "1 key");
     relay.terminate().await;
-    // Roll back. The old release's `init`, relay and `clean` must all leave the list of incomplete
-    // keys alone.
+    // Roll back, and run the old release's `init`, relay and `clean`.
     fixture.init();
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.assert_exit_and_output(0, "clean --keep 1ms", "2 rows");
 
-    // The current binary still finds the incomplete key: `--dismiss` removes it from the list, and
-    // prints it.
+    // `--dismiss` prints the key, which shows that it was still listed.
     fixture.outbox.settings.program = new;
     fixture.assert_exit_and_output(0, "resend --dismiss --reason test", "order/a");
 }
