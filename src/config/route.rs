@@ -98,7 +98,6 @@ pub struct RouteConfig {
 }
 
 impl RouteConfig {
-    /// Returns a route that drops the events that satisfy `matches`.
     fn dropping(matches: Vec<Condition>) -> Self {
         Self {
             matches,
@@ -229,8 +228,8 @@ pub(super) fn parse_routes(
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
-    // The only sink has no default destination, so a route must name one. `rules.word` is the
-    // sink's term for a destination, such as `queue`.
+    // `routes` is required if the only sink has no default destination. `rules.word` is the sink's
+    // term for a destination, such as `queue`.
     if let [(name, Some(sink))] = sinks
         && let Some(rules) = sink.name_rules()
         && rules.default == DefaultName::Required
@@ -387,7 +386,6 @@ fn parse_drop_route(
     Ok(RouteConfig::dropping(matches))
 }
 
-/// Returns the index of the sink that `field` names.
 fn find_sink_index(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError> {
     if field.is_list() {
         let message = "a route can have only one sink: to deliver to another, run a second relay with its \

@@ -3,9 +3,8 @@
 //!
 //! At each interval, one statement takes a *sample* of the server. The `watcher` module compares it
 //! with earlier samples and builds a report, which a watch channel passes to the status, metrics
-//! and alerts. New dangers are also logged. A polling relay has no slot, so the monitor counts its
-//! unprocessed rows instead. A *danger* is a harmful condition of the slot or the server, with its
-//! fix.
+//! and alerts. The monitor also logs each new [`Danger`]. A polling relay has no slot, so the
+//! monitor counts its unprocessed rows instead.
 //!
 //! The monitor lives as long as the process, and does not depend on a running session. It therefore
 //! also reports on a relay that stands by, is halted or cannot start. Before each sample, it also
@@ -112,7 +111,7 @@ pub struct MonitorTarget {
     pub relay: Receiver<RelayStatus>,
     pub pauses: PauseFollower,
     pub instances: InstanceFollower,
-    /// Takes the requests that other instances forward to the relay.
+    /// Passes the requests from other instances on to this relay.
     pub requests: RequestSender,
     pub resend_signal: ResendSignal,
 }
@@ -258,8 +257,6 @@ impl Monitor {
 
     /// Takes samples forever, with backoff after each failure.
     async fn sample_forever(&mut self, target: &MonitorTarget) {
-        // A *preview* is a trial that polls with read-only queries, and keeps its position only in
-        // memory.
         if target.config.source.is_preview() {
             return self.report_no_backlog(target).await;
         }
@@ -505,7 +502,6 @@ impl Monitor {
             Ok((gaps, _)) => report.gaps = gaps,
             Err(failure) => {
                 report.gaps.clone_from(&self.reports.borrow().gaps);
-                // `missing` lists what could not be sampled.
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }

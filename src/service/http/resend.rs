@@ -67,6 +67,7 @@ pub(super) struct ResendRequestReport {
     number: u64,
     state: ResendRequestState,
     plan: Option<Value>,
+    /// Why the request has failed. A [`ParkedError`] can describe any failure.
     error: Option<ParkedError>,
 }
 

@@ -125,6 +125,7 @@ struct TableMover {
     /// The logical replication subscription that was last logged as writing this table. The
     /// publisher's relay moves the rows of such a table.
     logged_subscription: Option<String>,
+    /// The end of the delay after a failed round.
     paused_until: Instant,
     record_columns_at: Instant,
     warnings: LogLimit,
@@ -158,9 +159,9 @@ impl TableMover {
         }
     }
 
-    /// Moves about `allowance` due rows at most, and returns how many it has moved. One round
-    /// handles only a limited number of failing, retried or blocked rows, so further rounds may
-    /// follow for up to half an interval.
+    /// Moves due rows, up to about `allowance`, and returns their number. One round handles only a
+    /// limited number of failing, retried or blocked rows, so further rounds may follow for up to
+    /// half an interval.
     async fn move_due_rows(&mut self, session: &SqlSession, allowance: u64) -> u64 {
         let began = Instant::now();
         let mut moved = 0;
@@ -234,9 +235,9 @@ impl TableMover {
                     Some(LOCK_NOT_AVAILABLE) => {}
                     _ => self.max_batch_rows = batch_rows.div_ceil(FAILURE_SHRINK_FACTOR),
                 }
-                // The cursor occasionally restarts at the beginning of the index, and does so less
-                // often the longer that takes. Tell the cursor the duration of a scan that has
-                // timed out, so that the cheaper scans from the cursor's position run meanwhile.
+                // The cursor must learn of a timeout too. If a scan from the start of the index is
+                // slow, the cursor postpones the next such scan, so that cheaper scans from its own
+                // position can run.
                 if began.elapsed() >= SCAN_TIMEOUT {
                     let next_start = None;
                     let hit_scan_limit = false;

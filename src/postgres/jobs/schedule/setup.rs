@@ -103,8 +103,8 @@ impl ScheduleTable {
     /// and any other would receive the scheduled events before they are due. The setting
     /// `schedule.allow_published` turns the check off.
     pub fn guarded_create_sql(&self, source: &PostgresConfig) -> String {
-        // The first argument is a query for such a publication. The second is NULL only if the
-        // table does not exist yet, so an existing table passes the check.
+        // `to_regclass` is NULL only if the table does not exist yet, so an existing table passes
+        // the check.
         let guard = format!(
             "DECLARE\n    publication text := ({});\nBEGIN\n    IF publication IS NOT NULL AND {} IS NULL THEN\n        \
              RAISE 'publication % would include the schedule table; prepare its subscribers, then set `schedule: {{allow_published: true}}`', \

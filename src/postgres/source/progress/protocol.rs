@@ -1,8 +1,8 @@
 //! Implements the tracker's rules for `large_transactions: stream`.
 //!
-//! With that setting, the reader uses pgoutput protocol 2 to discard large transactions without
-//! events. If it is unsure about one, it *falls back*: it reconnects with protocol 1. The tracker
-//! determines:
+//! With that setting, the reader uses pgoutput protocol 2 to discard the large transactions that
+//! have no events. If a transaction may have events, the reader *falls back*: it reconnects with
+//! protocol 1. The tracker determines:
 //!
 //! - The [stable period](StableCatalog), in which every check has found the same tables and
 //!   publication. Only transactions within it may be discarded.
@@ -207,8 +207,8 @@ mod tests {
 
     #[test]
     fn repeated_fallbacks_last_longer_until_an_hour_passes_without_one() {
-        // Each fallback starts a second after the previous one. They last 10, 20 and 40 s, and 10 s
-        // again after the break.
+        // Each fallback starts a second after the previous one ends. They last 10, 20 and 40 s, and
+        // 10 s again after the break.
         let samples = (0..73).chain(4000..4011).map(|seconds| (seconds, 1, 1, 0));
         assert_eq!(fallback_end_times(samples), [10, 31, 72, 4010]);
     }

@@ -4,8 +4,6 @@
 //! deletes the old state. The new shards repeat what the faster old ones sent beyond that, so each
 //! key is still complete and in order.
 //!
-//! The checkpoint's `source` says whether the shard currently reads its slot or polls its tables.
-//!
 //! A [`RelayView`] has a shard's state twice: `stored` as it is in the database, and `state` with
 //! the configuration applied. It also has the shard's slot, and the `catalog` of its tables.
 
@@ -300,7 +298,6 @@ impl<'a> Handover<'a> {
                 shared = shared.min(&progress);
             }
 
-            // Leftovers record the rows that were not sent because of a status such as `failed`.
             let old_entries = || old_states().filter_map(|old| old.entry(oid));
             let mut leftovers = Vec::new();
             for record in old_entries().flat_map(|old| old.leftovers.clone()) {
@@ -309,7 +306,8 @@ impl<'a> Handover<'a> {
             state.edit_entry(oid, |entry| {
                 entry.progress = progress;
                 entry.mark = status_column;
-                // This is the lowest value of the old shards, or `None` if any of them has none.
+                // This transaction ID must precede the commits of all unread rows, so take the
+                // lowest. It is unknown if any old shard lacks it.
                 entry.caught_up_xid = old_entries().map(|old| old.caught_up_xid).min().flatten();
                 entry.leftovers = leftovers;
                 // These rows were delivered, but could not be marked yet, and must not be sent

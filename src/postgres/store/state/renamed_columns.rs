@@ -52,10 +52,10 @@ impl TableEntry {
         Selection { columns: Some(columns), ..selection.clone() }
     }
 
-    /// Whether the pin's error shows that an earlier release stopped reading the table, because a
-    /// name in a condition had belonged to several columns. The entry's column history may then
-    /// give that name to an unconfirmed and still empty replacement column, so the history cannot
-    /// identify the original column.
+    /// Whether an earlier release stopped reading the table because a name in a condition had
+    /// belonged to several columns. The pin's error shows that. If so, the entry's history cannot
+    /// identify the original column: it may give the name to a replacement that is unconfirmed and
+    /// still empty.
     fn has_doubted_reused_names(&self) -> bool {
         let error = self.pin.as_ref().and_then(|pin| pin.error.as_ref());
         error.is_some_and(|(message, _)| message.contains(NOTE_REPLACED))
@@ -212,8 +212,7 @@ impl Selection {
     }
 }
 
-/// Returns a column name that does not exist, such as `status (renamed)`. A condition in doubt is
-/// replaced with it, so that the server's error says what has happened to `name`.
+/// Builds a placeholder, such as `status (renamed)`.
 fn placeholder(name: &str, note: &str) -> String {
     let mut name = name.to_owned();
     while name.len() > MAX_PLACEHOLDER_NAME_BYTES {

@@ -51,7 +51,7 @@ enum Origin {
     NeverExisted,
     /// The column with this number was added. It is unknown whether it replaces another.
     Added(i16),
-    /// The column with this number is part of a replacement, so it certainly had a predecessor.
+    /// The table's column certainly replaces another. The number is that of the recorded column.
     Replacement(i16),
 }
 
@@ -304,9 +304,10 @@ impl ColumnResolver {
 
     /// Returns the index of the row's column for `name`, according to the history alone.
     ///
-    /// The column that had the name when the row was written wins: after `big_id` has become `id`,
-    /// older rows still use the old `id`. However, if `big_id` was itself configured, it
-    /// already had the value in those rows, and wins.
+    /// The column that had the name when the row was written wins. Suppose a migration adds
+    /// `big_id`, later drops `id`, and renames `big_id` to `id`. Rows that have both columns use
+    /// the old `id`. However, if `big_id` was itself configured, it already had the value, and
+    /// wins.
     fn follow(&self, row: &NumberedRow<'_>, name: &str) -> Option<usize> {
         let by_name = row.index_of_name(name);
         let Some(number) = self.history.ever_used_column(name) else { return by_name };
@@ -386,8 +387,8 @@ impl ColumnResolver {
     }
 
     /// Handles a name that has never had a column in this table. That is usually an optional
-    /// header, or a typo that prevents the start. However, a relay can run while one tenant
-    /// lacks the key column, and that tenant's events must not be sent without a key.
+    /// header, or a typo that prevents the start. However, a relay can run while one table of a
+    /// pattern lacks the key column. That table's events must not be sent without a key.
     fn unknown_name_problem<'a>(
         &self,
         row: &NumberedRow<'a>,
@@ -406,8 +407,8 @@ impl ColumnResolver {
     }
 
     /// Guesses which of the row's columns the `missing` one has replaced, with those of its type
-    /// first. Any guess holds the row. A column qualifies if events once used it, no longer do,
-    /// and it has been dropped. There are two exceptions:
+    /// first. If there is a guess, the row is held. A column qualifies if events once used it, no
+    /// longer do, and it has been dropped. There are two exceptions:
     ///
     /// - If every row needs the value, as for the key, the old column may still exist, because NULL
     ///   is rarely the right answer.
@@ -465,9 +466,11 @@ impl ColumnResolver {
         found.into_iter().filter_map(|number| self.current.name_of(number))
     }
 
-    /// Returns the configured name that the ambiguous `name` seems to have been swapped with, if
-    /// its column `old` was renamed again afterwards. A fix that decided only `name` would bind
-    /// both names to one column.
+    /// Returns the configured name that seems to have been swapped with the ambiguous `name`, and
+    /// that no column has today. `old` is the recorded column of `name`.
+    ///
+    /// Suppose `a` and `b` are swapped, and `b` is then renamed to `c`. The result for `a` is `b`.
+    /// The fix must cover `b` too, or both names would be bound to today's `a`.
     fn swapped_name(&self, name: &str, old: i16) -> Option<&str> {
         let new = self.current.number_of(name).filter(|new| *new != old)?;
         let other = self.used.iter().find(|other| {
@@ -477,8 +480,8 @@ impl ColumnResolver {
         })?;
         let may_be_swap = self.history.has_had_name(old, &other.name)
             || self.current.type_of(old) == self.current.type_of(new);
-        // If today's name of `old` is recorded for another column, that name is ambiguous too, and
-        // needs its entry in `former_columns` to decide that.
+        // The fix adds `c: b` to `former_columns`. That is impossible if `c` is recorded for
+        // another column, because `c` is then ambiguous too, and needs the entry for itself.
         let is_free = self.history.uses.get(self.current.name_of(old)?).is_none_or(|it| *it == old);
         (may_be_swap && is_free).then_some(other.name.as_str())
     }

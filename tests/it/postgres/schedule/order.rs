@@ -82,9 +82,9 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     assert_eq!(sent, ["earlier", "free", "held", "follower"]);
 }
 
-/// The first row of key `k` is waiting for a retry. Five rows of other keys, which are due between
-/// that row and its follower, then fail. The relay's next scan of the schedule resumes after the
-/// first row of `k`, but the follower must still wait for that row.
+/// A follower must wait for its key's first row, even if a scan of the schedule starts after that
+/// row. Here the first row awaits a retry. Five failing rows of other keys lie between it and the
+/// follower.
 async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.run_sql(

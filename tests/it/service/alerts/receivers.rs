@@ -205,8 +205,7 @@ async fn alerts_list_shows_the_state_of_each_rule() {
     assert!(firing.iter().any(is_gap), "{status}");
 }
 
-/// Runs `pgoutbox alerts`. The first of `arguments` is its subcommand, which the `-c FILE` option
-/// must follow.
+/// Runs `pgoutbox alerts ARGUMENTS` with the configuration `settings`.
 fn run_alerts_command(settings: &Settings, arguments: &[&str]) -> std::process::Output {
     Relay::subcommand(settings, "alerts", arguments)
 }
@@ -221,8 +220,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates the fixture. The tests use the alert `PgoutboxPublicationGap`, because it can fire
-    /// without any events.
+    /// The tests use the alert `PgoutboxPublicationGap`, because it can fire without any events.
     async fn new() -> Self {
         let watcher = AlertWatcher::new().await;
         let webhook = Webhook::start().await;

@@ -21,8 +21,8 @@ use crate::sink::kafka::pool::{Action, Observation, Pool};
 const TICK: Duration = Duration::from_millis(10);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 const MAX_POOL_SIZE: usize = 8;
-/// The report number for `Pool::open` and `Pool::admit`. This model has no mailbox, so it passes 0
-/// to both, and the pool accepts events immediately.
+/// The pool accepts events once the relay has taken as many reports as `Pool::open` names. This
+/// model has no mailbox, so the pool must wait for none.
 const NO_REPORTS: u64 = 0;
 
 /// The undelivered events of one partition. An event is represented by its commit time.

@@ -106,7 +106,8 @@ async fn replace_binary_and_roll_back(mut scenario: Scenario) {
     scenario.finish_allowing_duplicates(old, /* max_duplicates */ 0).await;
 }
 
-/// The last reload adds a table, whose backfill makes the instance reopen its stream.
+/// Checks that the release's standby never takes over while the current binary reloads. The last
+/// reload adds a table, whose backfill makes the instance reopen its stream.
 async fn reload_beside_release(mut scenario: Scenario) {
     scenario.init(&scenario.released_settings(), &[]);
     let mut settings = scenario.current_settings();
