@@ -62,19 +62,20 @@ impl Slot {
                  slot's position. Events written in between are delivered twice with the same ID."
             );
         }
-        let adopted = format!(
+        if self.is_dropped_on_stop {
+            return format!(
+                "Do not stop or reconfigure the connector yet. With `slot.drop.on.stop`, Debezium \
+                 would drop its slot `{slot}` and the unsent events in it, even in the restart \
+                 that turns this option off. Instead, give `slot` another name below, remove \
+                 `publication`, and run `pgoutbox init` while Debezium is running. Stop Debezium \
+                 only after its slot has passed the new slot's position."
+            );
+        }
+        format!(
             "Stop the connector first. `pgoutbox init` then adopts its slot `{slot}` and its \
              publication at Debezium's confirmed position, with no snapshot and no gap. Events \
              that Debezium sent after that position are redelivered with the same ID."
-        );
-        match self.is_dropped_on_stop {
-            true => format!(
-                "{adopted}\n\
-                 Before you stop the connector, set `slot.drop.on.stop` to `false`. Otherwise \
-                 Debezium drops the slot, and events written afterwards would be lost."
-            ),
-            false => adopted,
-        }
+        )
     }
 }
 
