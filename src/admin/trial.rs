@@ -31,6 +31,7 @@ use crate::postgres::table::{Catalog, CatalogCache, StatusColumn, Table};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Level;
 
+/// A trial connects under the same name as the checks before a start.
 const APPLICATION_NAME: &str = "pgoutbox check";
 
 /// The options of `run --url` that its configuration does not show.
@@ -273,7 +274,7 @@ impl Planner<'_> {
 
     /// Adjusts `plan` if it would add a table to a publication that other clients may read. A new
     /// trial that only prints becomes a preview, and any other trial gets a warning. `stored`
-    /// is the relay's stored state, or `None` for a new relay.
+    /// is `None` for a new relay.
     async fn protect_publication(
         &self,
         mut plan: TrialPlan,
@@ -290,9 +291,10 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    /// Changes a polling `plan` that would start to set a status column: it gets a warning if the
-    /// trial delivers or has `--slot`, which counts as asking for a lasting relay. Otherwise it
-    /// becomes a preview. `stored` is the relay's stored state, or `None` for a new relay.
+    /// Enforces rule 2 if polling would start to set a status column.
+    ///
+    /// A trial that only prints and has no `--slot` becomes a preview, because `--poll` alone is no
+    /// request to update rows. Any other trial gets a warning. `stored` is `None` for a new relay.
     async fn protect_status_columns(
         &self,
         mut plan: TrialPlan,
@@ -346,7 +348,6 @@ impl Planner<'_> {
         let mut copy = config.clone();
         copy.source = config.source.without_stored_state(TrialSource::CopyOfSlot(name.to_owned()));
         publication.clone_into(&mut copy.source.publication);
-        // Logical replication must be available, and the publication must cover every table.
         let is_possible = replication::obstacle(&copy).await?.is_none()
             && preflight::coverage(session, &copy, &self.context.catalog().await?)
                 .await?

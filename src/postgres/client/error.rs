@@ -39,8 +39,7 @@ impl HasSqlState for Failure {
     }
 }
 
-/// Classifies a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes"). A `Transient` failure is
-/// retried, a `Fixable` one needs an operator, and a `Definite` one cannot be overcome by retrying.
+/// Chooses the [`FailureClass`] of a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes").
 ///
 /// An unknown code is `Fixable`, because it may never clear without help, so an operator must see
 /// it.
@@ -62,8 +61,10 @@ fn classify(sqlstate: &str) -> FailureClass {
     }
 }
 
-/// Returns whether a retry would fail in the same way, because the cause is in the data or in the
-/// server itself.
+/// Returns whether repeating a statement would fail in the same way.
+///
+/// That is assumed for a `Fixable` failure, such as a missing privilege. It is also assumed for an
+/// internal error, such as corrupt data, although its class is `Transient`.
 pub fn is_persistent(failure: &Failure) -> bool {
     let is_internal =
         failure.error_code().is_some_and(|code| code.starts_with(INTERNAL_ERROR_CLASS));
@@ -125,7 +126,6 @@ pub(super) fn statement_failure(
     }
 
     let failure = Failure::new(class_without_sqlstate(error), text);
-    // A rejected TLS version or client certificate has a known fix.
     match tls::rejection_fix(error) {
         Some(fix) => failure.fix(fix),
         None => failure,

@@ -51,7 +51,7 @@ impl ExtraRowContent for StoredEntries {
     const KIND: ExtraRowKind = ExtraRowKind::Instances;
 }
 
-/// Connects an [`InstanceChannel`] to the stored entries. Clones share their state.
+/// Runs the exchanges for an [`InstanceChannel`]. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct InstanceFollower {
     pub channel: InstanceChannel,
@@ -152,13 +152,14 @@ impl InstanceFollower {
         self.state.lock().next_exchange_at = Instant::now() + EXCHANGE_INTERVAL;
     }
 
-    /// Removes this instance's entry, and releases a lease that was kept for a next session,
-    /// because the process is about to exit.
+    /// Removes this instance's entry when the process is about to exit.
+    ///
+    /// A session that closes cleanly, as for a reload, can keep its lease for the next session. If
+    /// the process exits in between, this releases that lease. Any other lease is left to expire,
+    /// because a failed session may still have events in flight.
     pub async fn leave(&self) {
         self.channel.set_role(StreamRole::Gone);
         let Some(forwarder) = &self.forwarder else { return };
-        // Only a lease that was kept for a next session is released. Any other is left to expire,
-        // because a failed session may still have events in flight.
         let has_kept_lease = self.channel.has_kept_lease();
         if !has_kept_lease && !self.channel.may_have_stored_entry() {
             return;
@@ -242,7 +243,6 @@ impl InstanceFollower {
             return Ok(true);
         }
 
-        // Remove the entries that are not in the roster, or all of them if there are too many.
         let is_listed = |process: &str| others.iter().any(|other| other.process == process);
         entries.retain(|process, _| others.len() < MAX_OTHER_ENTRIES && is_listed(process));
         if let Some(entry) = own_entry {
@@ -263,7 +263,8 @@ impl InstanceFollower {
         Ok(written.is_some())
     }
 
-    /// Returns this instance's entry, or `None` if nobody would read it.
+    /// Returns this instance's entry, or `None` if nobody would read it. An instance that stands by
+    /// counts the stream's holder as a reader, even if the holder has no entry yet.
     fn entry_to_store(&self, reading: &InstancesReading, has_others: bool) -> Option<Value> {
         let is_needed = match self.channel.role() {
             StreamRole::Waiting | StreamRole::LacksBroker => has_others || reading.is_stream_held,

@@ -118,9 +118,8 @@ impl World<'_> {
             creation_time(id) >= horizon.time
                 && (xmin >= horizon.xid || server.current_progress().snapshot.xmax < horizon.xid)
         };
-        // An exemption covers the rows between two bounds: `after` is the table's progress before
-        // receipts were lost, and `before` is a horizon that follows the loss. `created`
-        // can narrow that down to ranges of creation times.
+        // The exempt rows lie between the lower bound `after` and the upper bound `before`, which
+        // enclose the loss of receipts. `created` can narrow that down to ranges of creation times.
         let exempts = |exemption: &Exemption| {
             let precedes_loss = exemption
                 .after
@@ -136,8 +135,6 @@ impl World<'_> {
         if server.data.parked.has_receipt(id) {
             return false;
         }
-        // Convert the model's current definition of the table to the `Table` that production code
-        // takes.
         let description = table.describe(server.data.tables[table as usize]);
         let follows_receipt_horizon =
             state.receipt_horizon(table.oid(), &description).is_some_and(is_after_horizon);

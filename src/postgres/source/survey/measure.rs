@@ -25,9 +25,8 @@ struct UnprocessedRange {
     is_same_table: bool,
     /// The statement's snapshot, which becomes the table's progress after the backfill.
     progress: Progress,
-    /// A status column can be configured with one value for unsent rows and one for sent rows.
-    /// These are the rows with any third value, such as `RETRY`. It is `None` unless a status
-    /// column defines which rows are processed.
+    /// The rows whose status is neither the configured unsent value nor the sent one, such as
+    /// `RETRY`. This is `None` unless a status column defines which rows are processed.
     leftovers: Option<Leftovers>,
     /// The lowest value of the order column to send.
     first: Option<i64>,
@@ -50,7 +49,8 @@ struct UnprocessedRange {
 /// repeat, the query of each page may have to aggregate all unprocessed rows, which would take too
 /// long.
 const MAX_REPEATING_ROWS: u32 = 200_000;
-/// An inventory must fit into one page of this size. The large values of an event are not read.
+/// An inventory must fit into one page of this size. The page omits column values that are larger
+/// than [`MAX_KEPT_VALUE_BYTES`].
 const INVENTORY_LIMITS: PageLimits =
     PageLimits { rows: 5000, bytes: 8 << 20, max_event_bytes: MAX_KEPT_VALUE_BYTES };
 /// The statement timeout of an inventory, which may have to scan the whole table.
@@ -69,8 +69,7 @@ impl SurveyRequest {
         let leftovers =
             if self.uses_status_column { Leftovers::sql(table) } else { "NULL".to_owned() };
         let xid = table.xid_and_order_sql().map_or("NULL".to_owned(), |(xid, _)| xid);
-        // Keys are repeated if the table allows it, the rows are few enough, and some row has an
-        // order value but no `xid`.
+        // Keys are repeated only if some row has an order value but no `xid`.
         let repeats_keys = format!(
             "({} AND count(*) <= {MAX_REPEATING_ROWS} AND bool_or({xid} IS NULL AND {order} IS NOT NULL)) IS TRUE",
             self.may_repeat_keys()

@@ -15,13 +15,13 @@ const MIN_CAPACITY_BYTES: usize = 16 << 20;
 /// The capacity allows this many small events even if the window is tiny, because each load costs a
 /// query.
 const MIN_CAPACITY_EVENTS: usize = 2000;
-/// An event counts as at most the capacity divided by this, so that a huge one does not stop all
-/// other groups.
+/// An event's cost is capped at the capacity divided by this, so that a huge event does not stop
+/// all other groups.
 const MAX_EVENT_COST_DIVISOR: usize = 8;
 /// A group's room is divided among at most this many keys, because smaller pages would be
 /// inefficient to read. If there are more keys than the room has pages for, they take turns.
 const MAX_SHARING_KEYS: usize = 400;
-/// If a group's keys take turns, it delays its next load until its room exceeds the capacity
+/// A group whose keys take turns delays its next load until its room exceeds the capacity
 /// divided by this. One query then reads many pages, instead of one whenever a page's memory
 /// becomes free.
 const REFILL_DIVISOR: usize = 16;

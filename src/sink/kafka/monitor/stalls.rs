@@ -93,8 +93,9 @@ impl TopicMonitor {
         }
         self.has_stall = !stall_ages.is_empty();
 
-        // A leader at its connection limit serves some producers and refuses the others, so it
-        // never looks silent. With several producers, any stall can therefore time out.
+        // Normally, a stall times out only if its leader is silent. With several producers, any
+        // stall can time out, because a leader at its connection limit serves some producers and
+        // refuses the others, so it never looks silent.
         if client.has_several_producers
             && let Some(longest) = stall_ages.values().max()
         {
@@ -105,12 +106,10 @@ impl TopicMonitor {
             self.health.on_window_full(now);
         }
 
-        // Lift each block whose condition is met, judging by the total of acknowledged events and
-        // by what is in flight.
         let unblocked = self.blocks.clear_if(|name, until| {
-            // A block without a topic name covers the whole sink, and must end only after a new
-            // acknowledgement. `Sending` has that effect, whereas `Idle` could end the
-            // block at once, and `Stalled` could prolong it.
+            // A block without a topic name covers the whole sink. It must end exactly when a new
+            // acknowledgement arrives, so the sink always counts as `Sending`. Counting it as idle
+            // could end the block too early, and as stalled too late.
             let Some(name) = name else {
                 return until.is_met(total_acked, DestinationActivity::Sending);
             };
@@ -152,7 +151,7 @@ impl TopicMonitor {
         }
 
         // Report the unavailable partition with the lowest number. If all are available, their
-        // leaders are at fault. A replacement is `Planned` if no delivery has failed.
+        // leaders are at fault.
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request_replacement(Replacement::Planned);
             let failure = failure.fix(self.error_context.start_brokers_fix(topic.name));

@@ -13,7 +13,9 @@ on_postgres!(
 /// During the outage, the report keeps the last sample and its time, and says why there is no newer
 /// one.
 async fn an_outage_is_reported_once_and_sampling_resumes(server: Server) {
-    let mut fixture = StalledSlot::start(server, &[], SAMPLE_INTERVAL).await;
+    // This fixture has a private server, which the test can stop.
+    let server_settings = &[];
+    let mut fixture = StalledSlot::start(server, server_settings, SAMPLE_INTERVAL).await;
     let before = fixture.wait_for_report("a look", |_| true).await;
     assert_eq!(before["failure"], json!(null));
     assert!(fixture.postgres.stop("immediate").has_stopped);

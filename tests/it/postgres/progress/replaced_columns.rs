@@ -1,5 +1,4 @@
-//! Tests when the NULL in a replaced key column makes a row wait, and that harmless migrations make
-//! none wait.
+//! Tests that a row waits if a migration has erased its key, and that other rows are sent.
 //!
 //! If a migration drops `aggregate_id` and adds it again, the existing rows lose their keys, and
 //! must wait until an operator fills them in. The relay has *caught up* once it has read all rows
@@ -59,7 +58,6 @@ async fn a_null_key_is_sent_once_polling_by_status_has_caught_up(
     fixture.admin_command(&["init"]);
     fixture.run_sql(REPLACE_KEY).await;
     let mut relay = fixture.start_relay().await;
-    // Wait until the relay has recorded that it has caught up.
     fixture.wait_for_stored_state("registry @? '$.tables.*.caught_up_xid ? (@ > 0)'").await;
     insert_event_without_key(&fixture, 1).await;
     expect_first_deliveries(&relay, &[1]).await?;
@@ -112,9 +110,9 @@ async fn a_row_without_an_xid_waits_for_its_lost_key(mut fixture: Fixture) -> Sc
     expect_wait_until_keys_are_filled_in(&fixture, relay, &[1]).await
 }
 
-/// The new tenant's table is migrated before it joins the publication. Its first event must
-/// therefore be read from the table, and the other tenants wait for that. The migrations lose no
-/// value, so they must not make that event wait.
+/// A new tenant runs the application's past migrations on its table. They lose no value, so its
+/// first event must not wait. That event is written before the table joins the publication, so the
+/// relay reads it from the table while the other tenants wait.
 async fn a_new_tenant_replays_its_migrations(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     fixture.admin_command(&["init"]);
