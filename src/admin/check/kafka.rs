@@ -1,4 +1,4 @@
-//! Checks a Kafka sink, for `pgoutbox check`: whether its brokers are reachable, and its topics
+//! Checks a Kafka sink for `pgoutbox check`. Its brokers must be reachable, and its topics must
 //! accept and retain all events.
 //!
 //! The submodule `faults` finds a topic's *faults*, which are the settings and states that make it
@@ -60,6 +60,7 @@ pub(super) async fn check(
             let max_event_size = sink.config.source.limits().max_event_size;
             findings.extend(topics::check(&sink.subject, &cluster, max_event_size));
         }
+        // The warning reads "topics are not checked", followed by the failure.
         Err(failure) => findings.push(Finding::not_checked(&sink.subject, "topics are", &failure)),
     }
     Ok(findings)

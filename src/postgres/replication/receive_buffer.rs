@@ -7,9 +7,9 @@
 //! which the server retransmits with exponential backoff. Reading again does not shorten that
 //! backoff, so after a long pause or outage the stream would stay silent for up to two minutes.
 //!
-//! The buffer must therefore be unlocked, and far below the maximum, whenever the relay stops
-//! reading. The kernel's autotuning would grow it to that maximum in a backlog. Autotuning runs
-//! only during a read, so the size is locked for just that time.
+//! Whenever the relay stops reading, the buffer must therefore be unlocked and far below the
+//! maximum. In a backlog, the kernel's autotuning would grow it to that maximum. Autotuning runs
+//! only during a read, so this module prevents it by locking the size for each read.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -67,9 +67,9 @@ pub(super) fn read_with_size(
     result
 }
 
-/// Lets the kernel resize the socket's buffers again. Linux has this option since version 5.14, and
-/// an error is ignored. Earlier versions promise only half of the buffer, which leaves room for the
-/// overhead.
+/// Lets the kernel resize the socket's buffers again. Linux before 5.14 rejects this option, and
+/// the error is ignored. Those versions promise only half of the buffer, which leaves room for the
+/// overhead of small segments.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "neither socket2 nor rustix has this option")]
 fn unlock_size(socket: &Socket) {

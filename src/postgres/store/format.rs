@@ -28,8 +28,8 @@ pub const CREATE_TABLES_SQL: &str = concat!(
     include_str!("../../../migrations/0010_format.sql")
 );
 
-/// Adds the version column, `format`, and `probe_epoch`, which helps to detect a downgrade. Formats
-/// 1 and 2 work without them.
+/// Adds two columns: `format` holds the version, and `probe_epoch` helps to detect a downgrade.
+/// Formats 1 and 2 work without them.
 pub const ADD_VERSION_SQL: &str = include_str!("../../../migrations/0010_format.sql");
 
 /// Selects a [`VersionedRow`] for each row of the relay `$1`. Rows are converted to JSON, because
@@ -53,8 +53,8 @@ pub enum StateFormat {
     /// Records only that the slot existed. The relay streams without checkpoints, parking or
     /// retention.
     V0,
-    /// All features work. This covers format 2, a state that does not exist yet, and format 1,
-    /// which the relay converts without DDL.
+    /// All features work. The state has format 1 or 2, or does not exist yet. The relay converts
+    /// format 1 without DDL.
     #[default]
     Current,
 }

@@ -28,8 +28,8 @@ pub struct Progress {
     /// finds rows only by their `xid` column, and so misses rows that the horizon would cover,
     /// such as those where the column is NULL.
     pub horizon: u64,
-    /// The bounds of the old rows that the horizon covers but the snapshot does not. A baseline is
-    /// valid for one table only.
+    /// Keeps processed rows with a NULL or restored `xid` covered after an update has moved their
+    /// `xmin` past the horizon. A baseline is valid for one table only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Box<Baseline>>,
 }
@@ -98,8 +98,7 @@ impl Progress {
             _ => return self.past_horizon_and_baseline_sql(table),
         };
         let xid = escape_identifier(xid);
-        // `unseen_conditions` lists the ways in which the snapshot can fail to see a transaction:
-        // it began later, or was still running.
+        // The snapshot does not see a transaction that began later, or was still running.
         format!(
             "(({} OR {xid} IS NULL) AND {})",
             self.snapshot.unseen_conditions(&xid).join(" OR "),

@@ -45,7 +45,6 @@ const CAP_DIVISOR: u64 = 10;
 pub(super) struct WalPressure {
     /// The ID of the oldest unsettled event, and since when its destination has been unavailable.
     waiting: Option<(String, Instant)>,
-    /// The current period of pressure, if there is one.
     period: Option<PressurePeriod>,
     /// When [`Self::observe_oldest`] was last called.
     observed_at: Option<Instant>,
@@ -93,7 +92,8 @@ pub(super) struct ParkingDemand {
     pub(super) read_to: Position,
     /// What the store can still take.
     pub(super) room: ParkedTotals,
-    /// Why parking cannot release the log, if the relay is halted or the store is unavailable.
+    /// What keeps parking from releasing the log: [`BudgetState::Halted`] or
+    /// [`BudgetState::StoreUnavailable`].
     pub(super) blocked_state: Option<BudgetState>,
 }
 
@@ -129,8 +129,8 @@ impl WalPressure {
         self.fits_cap = false;
     }
 
-    /// Ends the pressure if `has_recovered` says so, given the event that started it and the time
-    /// at which it began.
+    /// Ends the pressure once the destination of the event that started it has recovered.
+    /// `has_recovered` decides that from the event and the pressure's start time.
     ///
     /// A lag that falls below the budget does not end the pressure. PostgreSQL advances a slot's
     /// `restart_lsn`, and so frees WAL, only after repeated confirmations, so the relay has to
@@ -234,8 +234,8 @@ impl WalPressure {
         };
 
         // Estimate how much more WAL can be written before the store is full, if events keep their
-        // share of the WAL. There is no estimate if that share exceeds the cap, because
-        // parking could then not keep up.
+        // share of the WAL. There is no estimate if their cost exceeds the cap for the WAL read so
+        // far, because parking could then not keep up.
         let read = ParkedTotals {
             events: parked.events + unsettled.events,
             bytes: parked.bytes + unsettled.bytes,

@@ -20,8 +20,8 @@ use crate::walk::Walk;
 /// that a walk also keeps testing lone instances.
 const KEEP_STANDBYS_PROBABILITY: f64 = 0.15;
 
-/// How many times the walk asks the relay to park a new event. An attempt has no effect if the
-/// relay has not read the event yet.
+/// How many times the walk runs `parked list`, which makes the relay park a new event. An attempt
+/// has no effect if the relay has not read the event yet.
 const MAX_PARKING_ATTEMPTS: u32 = 3;
 
 /// A reloading instance keeps its standby from taking over by holding a lease. After a reload that
@@ -33,8 +33,9 @@ const SESSION_FAILURE_MESSAGE: &str = "cannot stream; retrying";
 
 /// Runs `pgoutbox reload` against the active instance of one shard, and not against its standby.
 ///
-/// Half of the reloads follow a settle point, and must keep the stream. The others run while faults
-/// are active, any of which may cause a takeover, so only the guarantees of delivery apply to them.
+/// Half of the reloads follow a settle point, and the standby must not take over during those. The
+/// others run while faults are active, any of which may cause a takeover, so only the guarantees of
+/// delivery apply to them.
 pub fn reload_beside_standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let is_undisturbed: bool = walk.rng.random();
     if is_undisturbed {
@@ -114,7 +115,6 @@ fn park_new_event(walk: &mut Walk, relay: usize) -> Result<Option<usize>> {
     }
     for _ in 0..MAX_PARKING_ATTEMPTS {
         pause_ms(200);
-        // `parked list` makes the relay park the events that it still holds in memory.
         walk.run_interruptible_command(relay, &["parked", "list"])?;
         if walk.read_parked_events().unwrap_or_default().contains_key(&(relay, number)) {
             break;

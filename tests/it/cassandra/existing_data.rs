@@ -18,9 +18,9 @@ use crate::support::{Keyspace, OutboxRow, Relay};
 /// The empty CQL condition, with which `clean_until` counts every row of the table.
 const ALL_ROWS: &str = "";
 
-/// Checks delivery, `resend` and retention on a table with a 30-year-old row, and a bucket in which
-/// a live row follows more tombstones than one read may cross. `pool_bucket` names the only bucket
-/// of a pool, and `None` selects minute buckets.
+/// Checks that delivery, `resend` and retention get past two obstacles: the 30 empty years after an
+/// old row, and more tombstones than one read may cross. `pool_bucket` names the only bucket of a
+/// pool, and `None` selects minute buckets.
 async fn assert_reads_past_tombstones_and_empty_years(pool_bucket: Option<&str>) {
     let mut fixture = Fixture::without_group().await;
     fixture.settings = fixture.settings_with_source_option("sweeps", "1s");
@@ -101,6 +101,7 @@ async fn stray_rows_that_outlive_retention_stay_a_warning() {
     );
 }
 
+/// The other UUID version here is a random UUID. It has no time, so retention must keep its row.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
     let mut fixture = Fixture::for_keyspace(Keyspace::create().await).await;
@@ -124,7 +125,7 @@ async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
     let ids = [0x00, 0x7F, 0x80, 0xFF].map(|last_byte| {
         CqlTimeuuid::from_u64_pair(time_bits, variant_bit | last_byte).to_string()
     });
-    // Events 0 to 3 get those offsets, and event 4 gets a random UUID, which has no time.
+    // Events 0 to 3 get those offsets, and event 4 gets a random UUID.
     for (n, id) in ids.iter().map(String::as_str).chain(["uuid()"]).enumerate() {
         let insert = format!(
             "INSERT INTO $k.outbox_events (topic, partition_id, bucket, offset, value) VALUES ('orders', 0, '{}', {id}, textAsBlob('{n}'))",

@@ -17,12 +17,10 @@ use crate::support::{
 const MIB: u64 = 1 << 20;
 const WINDOW_EVENTS: usize = 200;
 /// The value of `parking.max_events`. During a catch-up, newly read events are parked behind the
-/// parked events of their key. This limit stops that early, so that most of the backlog stays in
-/// the WAL.
+/// parked events of their key. The limit is low, so that most of the backlog stays in the WAL.
 const MAX_PARKED_EVENTS: usize = 1000;
-/// A point in the backlog, counted in events, that the slot can reach only during the catch-up. The
-/// outage in `park_start_of_backlog` parks about the first 400 events, and this number is more than
-/// a window beyond those.
+/// A number of events, counted from the start of the backlog. The slot can pass them only during
+/// the catch-up, because the outage parks about 400, and this is more than a window beyond those.
 const EVENTS_PAST_PARKED: usize = 900;
 const BACKLOG_TRANSACTIONS: usize = 40;
 const TRANSACTION_EVENTS: usize = 100;
@@ -43,9 +41,8 @@ fn rate_limited_settings(fixture: &OutageFixture) -> Settings {
     fixture.settings.clone().with("max_rate", 100).with("parking.max_events", MAX_PARKED_EVENTS)
 }
 
-/// Stops the sink, writes the backlog, and waits until parking is capped, which happens after about
-/// 400 events. Returns the WAL position after the first [`EVENTS_PAST_PARKED`] events. The slot can
-/// reach that position only during the catch-up.
+/// Stops the sink, writes the backlog, and waits until parking is capped. Returns the WAL position
+/// after the first [`EVENTS_PAST_PARKED`] events.
 async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -> Lsn {
     fixture.sink.stop().await;
     let mut transaction_ends = Vec::new();

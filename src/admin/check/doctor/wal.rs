@@ -39,8 +39,8 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 const MIB: f64 = 1_048_576.0;
 const GIB: f64 = 1_073_741_824.0;
 
-/// Checks the lag of `slot`, if it exists, and compares the WAL limit with the volume's size and
-/// the write rate. Also says if the hosting service may drop the slot before that limit is reached.
+/// Checks that the server retains enough WAL. This covers the lag of `slot`, the limit against the
+/// volume's size and the write rate, and a hosting service that may drop the slot early.
 pub(super) async fn check_retention(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
@@ -56,7 +56,8 @@ pub(super) async fn check_retention(
         findings.push(check_limit_against_statistics(session, limit).await?);
     }
 
-    // This is not a warning, because no setting of the user's could clear it.
+    // A hosting service's policy of dropping slots is reported as `ok`, because no setting could
+    // clear a warning.
     let managed = ManagedServer::detect(session).await?;
     if let Some(policy) = managed.and_then(|managed| managed.platform.slot_drop_policy()) {
         let message = format!(
@@ -213,8 +214,7 @@ mod tests {
 
     #[test]
     fn less_than_an_hour_of_statistics_is_not_extrapolated() {
-        // The WAL of these 60 seconds counts as that of a full hour, so it only has to fit into the
-        // limit of 1 GiB.
+        // The WAL of these 60 seconds counts as that of a full hour.
         assert_severity(GIB, GIB * 0.9, 60.0, Level::Ok);
         assert_severity(GIB, GIB * 1.1, 60.0, Level::Warning);
         assert_severity(GIB, 0.0, 0.0, Level::Ok);

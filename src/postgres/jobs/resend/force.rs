@@ -30,8 +30,8 @@ pub async fn force_cancel(
     config: &Config<PostgresConfig>,
     slot: &str,
 ) -> Result<(), Failure> {
-    // This identifier is stored with each table OID, because a restore into another database
-    // changes the OIDs.
+    // The list of incomplete keys names tables by OID. It also stores this identifier, because a
+    // restore into another database changes the OIDs.
     let database = incomplete::database_id(session).await?;
     let mut router = Router::new(config);
     let read_canceled_job = async || {
@@ -81,7 +81,7 @@ pub async fn force_cancel(
             let additions = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Add));
             incomplete::apply_edits(session, set, &additions).await?;
         }
-        // This commits any writes above. Only the relay's `State` is not saved.
+        // The relay's `State` is unchanged, so only the writes above need to be committed.
         transaction.commit_without_saving().await?;
     }
     Ok(())

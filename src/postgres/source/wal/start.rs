@@ -3,9 +3,6 @@
 //!
 //! The functions block, and run on the WAL reader's thread. They resume at a remembered position
 //! only on the same server and timeline. Anywhere else, resuming there could skip events.
-//!
-//! A [`Subscription`] says which server, slot and tables to read. An [`Identity`] is the server's
-//! answer to `IDENTIFY_SYSTEM`.
 
 use std::time::Duration;
 
@@ -194,8 +191,8 @@ fn create_temporary_slot(
         ),
         None => format!("CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL {PLUGIN}"),
     };
-    // The creation waits for open transactions. A second connection, which is opened with these
-    // values, logs which ones they are.
+    // The creation waits for open transactions, so a second connection logs the transactions that
+    // block it.
     let watcher_name = format!("{application_name} slot");
     let blocker_watcher = (settings, watcher_name.as_str(), runtime);
     create_on_replication_connection(connection, &slot, &sql, blocker_watcher)?;

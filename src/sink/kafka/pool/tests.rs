@@ -1,8 +1,6 @@
 //! Tests the producer pool's invariants under random histories, and the sizes that it chooses under
 //! simulated load.
 //!
-//! The model submits `Command::WithdrawStalled`, but does nothing when the pool asks to run it.
-//!
 //! `model.step(500, 1)` lets 500 ms pass and acknowledges one event. `lane(0, 0)` is the first
 //! topic's first partition. `run_load(2000, 60, …)` keeps 60 partitions busy for 2,000 ticks, which
 //! is 20 s. The submodule `slow_broker` tests growth with a more detailed model of slow writes.
@@ -145,6 +143,7 @@ impl Model {
                 self.observed.replacement = Some(Replacement::Withdrawn);
                 self.observed.accepts_events = false;
             }
+            // The model ignores the other commands, including `Command::WithdrawStalled`.
             Action::Wait(_) | Action::Run(_) => {}
             Action::Replace(_) => {
                 self.connecting = None;
@@ -158,7 +157,6 @@ impl Model {
                 assert!(size != self.pool.size() || self.observed.needs_renewal);
                 assert!(self.connecting.replace(size).is_none());
             }
-            // The drain has ended, so the resize switches to the new producers.
             Action::Switch(_) => {
                 let size = self.connecting.take().unwrap();
                 // Only shrinking is allowed while the cluster is not healthy.
@@ -243,7 +241,6 @@ impl Model {
             5 => self.step(u64::from(value) * 3000, 100),
             // Up to 1.2 s pass without an acknowledgement.
             6 | 7 => self.step(u64::from(value) * 20, 0),
-            // Some events are acknowledged within a millisecond.
             8 | 9 => self.step(1, value.into()),
             // One event is sent. Its leader is broker 0 or 1, so that a partition's leader
             // sometimes changes.
@@ -370,8 +367,8 @@ fn many_busy_partitions_do_not_grow_a_pool_that_merges_requests() {
 #[test]
 fn a_pool_that_merges_requests_grows_for_a_backlog_and_shrinks_under_live_traffic() {
     let mut model = model_with_merged_requests();
-    // The 60 events in flight have 15 MB. Four producers are the first size at which each has at
-    // most five full requests.
+    // The 60 events in flight fill 15 requests of 1 MB. A producer allows five in flight, so two
+    // producers are too few, and four suffice.
     model.event_bytes = 250_000;
     model.run_load(2000, 60, linear_capacity);
     assert_eq!(model.sizes, [2, 4]);
@@ -414,8 +411,8 @@ fn a_pool_of_one_producer_does_not_grow_while_its_latency_is_low() {
     assert!(grows(|size| size * 10));
 }
 
-/// Every producer costs memory per topic, so the pool gives up its growth beyond
-/// `MAX_TOPICS_TO_GROW` topics.
+/// Every producer costs memory per topic, so the pool returns to its minimum size if more than
+/// `MAX_TOPICS_TO_GROW` topics are in use.
 #[test]
 fn many_topics_shrink_the_pool_to_one_producer() {
     let mut model = Model::with_max_size(4);
@@ -494,8 +491,6 @@ fn neither_idleness_nor_many_topics_shrink_the_pool_below_its_minimum() {
     let mut model = model_with_min_size(3);
     model.run_load(2000, 60, linear_capacity);
     model.run_load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
-    // The pool doubles from its minimum of 3 up to its maximum of 8, and then halves back down to
-    // the minimum.
     assert_eq!(model.sizes, [6, 8, 4, 3]);
 
     let mut model = model_with_min_size(3);
@@ -531,7 +526,7 @@ fn after_a_timeout_the_pool_returns_to_its_minimum_once_the_producers_can_connec
     assert_eq!(model.sizes, [1, 3]);
 }
 
-/// A renewal exchanges working producers for as many new ones, and must not duplicate an event.
+/// A renewal must not duplicate an event.
 #[test]
 fn a_renewal_waits_for_the_events_in_flight() {
     let mut model = Model::with_max_size(8);
