@@ -1,8 +1,8 @@
 //! Measures CPU usage and the latency from commit to consumer at a constant rate, for each
 //! contender.
 //!
-//! `LOCAL_KAFKA` is one topic with six partitions on a single broker, and `REMOTE_KAFKA` adds a
-//! round trip of 20 ms.
+//! In a scenario with a replication wait, the proxy also delays each Produce request, as if the
+//! broker waited for its replicas.
 
 use std::time::{Duration, Instant};
 
@@ -251,20 +251,17 @@ pub(super) async fn create_live_job(
         Contender::PollingLoop => fixture.create_polled_table(&table).await,
         _ => sql.run(&create_table_sql(&table)).await,
     }
-    // The slot is named after the table.
     create_publication_and_slot(sql, &table, &table).await;
     let is_backlog = false;
     let base_slot = &table;
     let job = fixture.create_job(&table, base_slot, broker, is_backlog).await;
-    // The job has its own copy of the slot, so the original, which is named after the table, is no
-    // longer needed.
+    // The job has its own copy of the slot, so the original is no longer needed.
     drop_slot(&fixture.bench, &table).await;
     contender.prepare(fixture, &job);
     job
 }
 
-/// Runs `contender` at `rate` events per second. Returns the name, column title and value of each
-/// measurement.
+/// Runs `contender` at `rate` events per second.
 async fn run(
     fixture: &Fixture,
     contender: Contender,

@@ -58,8 +58,8 @@ pub struct MissingEvents {
     /// The ID of the first missing event. It is empty if that is unknown, as in an entry for a
     /// whole table.
     pub event: String,
-    /// How far a repair must resend the key, as a value of the sort key by which a resend orders
-    /// the key's rows. A higher value stands for a newer event, and 0 means unknown.
+    /// A repair must resend the key's rows up to this position in their order. A higher value
+    /// stands for a newer event, and 0 means unknown.
     pub place: i64,
     pub cause: IncompleteCause,
 }
@@ -180,9 +180,9 @@ impl IncompleteEdit {
             Self::Add(entry) => {
                 let is_full = list.len() >= MAX_ENTRIES && entry.key.is_some();
                 match list.iter_mut().find(|it| it.has_same_key_and_destination(entry)) {
-                    // The listed entry names a newer missing event than this resend has found,
-                    // perhaps because its row has since been deleted. That
-                    // event is still missing, so keep the entry and update only its time.
+                    // An earlier resend missed a newer event than this one did, perhaps one whose
+                    // row has since been deleted. That event is still missing, so keep the entry
+                    // and update only its time.
                     Some(known) if known.missing.place > entry.missing.place => {
                         known.asked_at = entry.asked_at;
                     }

@@ -63,15 +63,13 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
         route_and_send(cx, parker, &page, event);
     }
 
-    // All known rows of these keys have been sent, so the resender needs their noted live events
-    // next. `end_key` returns those, and the held-back live events that need not wait any
-    // longer.
+    // All known rows of these keys have been sent. Report their noted live events, which the
+    // resender sends again so that each key ends on its newest event.
     for key in page.ended {
         let (noted, held) = cx.resending.end_key(key, cx.now.instant);
         cx.resending.reporter.report(ResendReport::Noted(key, noted));
         parker.release_live(cx, held);
     }
-    // The resend is done with these keys.
     for key in page.finished {
         let held = cx.resending.unwatch(key);
         parker.release_live(cx, held);
@@ -82,8 +80,6 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
 fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: ResentEvent) {
     let ResentEvent { ticket, event, transaction, is_omitted } = event;
     let key = cx.pipeline.router.ordering_key(&event);
-    // This is the rejection of an event that the configuration drops, and that therefore has no
-    // destination.
     let discarded = || {
         let destination = None;
         (ResendRejection::Discarded, Failure::definite("no route delivers the event"), destination)
@@ -136,18 +132,16 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
             });
             discarded()
         }
-        // The rejection is `provisional`, because a newer schema version in the registry could
-        // accept this event. `request_refresh` asks to load the schemas again and returns `true`,
-        // unless that was already done after this session began. After such a request, the attempt
-        // fails without a final rejection, so that the resender retries the event.
+        // A newer schema version in the registry could accept this event, so the rejection is not
+        // final until the schemas have been reloaded in this session. Request that, and report a
+        // failed attempt, which the resender retries.
         Routed::Undeliverable(event)
             if event
                 .provisional
                 .as_ref()
                 .is_some_and(|verdict| verdict.request_refresh(parker.opened_at)) =>
         {
-            // No destination was tried, so none is named, and there is no time at which it was
-            // known to work (`healthy_at`).
+            // No destination was tried, so none is named or known to work.
             let attempt =
                 FailedAttempt { failure: event.reason, healthy_at: None, is_blocked: false };
             let result = ResendResult::Failed(attempt);
@@ -174,9 +168,10 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
     };
 
     let result = ResendResult::Rejected(rejection, failure);
-    // As in `resent::report_undelivered`, a rejection pauses the key if a receiver discards
-    // duplicates. An omitted event needs no pause, because the resender has already given up on it.
-    // The event may have no sink, so all sinks are considered.
+    // If a receiver discards duplicates, pause the key until the resender has stored the rejection.
+    // A restart could otherwise deliver this event after the later ones, whose repeats the receiver
+    // would discard. An omitted event needs no pause, because the resender has already given up on
+    // it. The event may have no sink, so all sinks are considered.
     let any_sink = None;
     let pauses_key = !is_omitted && resent::may_deduplicate(cx, any_sink);
     cx.resending.reporter.on_outcome(

@@ -7,8 +7,7 @@ use crate::outbox::{LogicalMessage, LogicalMessages};
 use crate::primitives::failure::Failure;
 use crate::routing::DeadLetterCause;
 
-/// One route for each rejection policy: halt, drop, park (the default) and dead letter. The setting
-/// `refused` says what happens to an event that the broker rejects.
+/// One route for each [`RejectionPolicy`]: halt, drop, park (the default) and dead letter.
 ///
 /// The last route matches the unchanged sample row. It sets `pgoutbox-code` to show that a dead
 /// letter's own header of that name replaces it.
@@ -110,7 +109,6 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
     );
 }
 
-/// Returns a cause for the tests in which its content does not matter.
 fn any_cause() -> DeadLetterCause {
     let attempts = 1;
     DeadLetterCause::new(&Failure::transient("no"), attempts)
@@ -188,7 +186,6 @@ fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
     let config = Config::parse(text, config_path, &|_env_variable| None).unwrap();
     let message = LogicalMessage {
         is_transactional: true,
-        // The LSN is arbitrary.
         lsn: Lsn::new(7),
         prefix: bytes::Bytes::from_static(b"shop"),
         // `Err` would mean that the source has discarded the content for its size.
@@ -198,8 +195,8 @@ fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
         .decode(&message, &transaction());
     let mut router = Router::new(&config);
     let row = row.unwrap();
-    // The message could belong to any ordering key among the messages with its prefix, which an
-    // empty list expresses.
+    // The key is unknown, so the list of parts is empty. That stands for all keys of the messages
+    // with this prefix.
     assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
     let poison = expect_poison(&mut router, row);
     assert_eq!(

@@ -30,7 +30,8 @@ const RETRY_BACKOFF: BackoffPolicy =
 /// A warning is logged if the expiry is still unknown after this many consecutive failures.
 const RETRIES_BEFORE_WARNING: u32 = 4;
 
-/// One broker's response to `DescribeConfigs`.
+/// One broker's response to `DescribeConfigs`. Despite its name, [`TopicSettings`] also holds a
+/// broker's settings.
 type SettingsResponse = Result<TopicSettings, KafkaError>;
 
 /// Starts a thread that keeps the expiry in `shared` up to date, and ends once the sink is gone.
@@ -52,8 +53,7 @@ struct ExpiryReader {
     stated_expiry: Option<Duration>,
     /// How many consecutive readings have failed or were incomplete.
     retries: u32,
-    /// Whether the advice on how to make the expiry known has been logged, which happens only
-    /// once.
+    /// The advice on how to make the expiry known is logged only once.
     has_logged_advice: bool,
 }
 
@@ -155,7 +155,6 @@ impl ExpiryReader {
 }
 
 impl ExpiryReading {
-    /// Combines the brokers' responses and the expiry that the user has stated, if any.
     fn new(responses: &[SettingsResponse], stated_expiry: Option<Duration>) -> Self {
         let mut shortest = match stated_expiry {
             Some(stated) => {

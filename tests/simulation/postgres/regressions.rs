@@ -73,20 +73,21 @@ fn rows_rewritten_between_the_snapshot_and_the_catalog_query_become_processed() 
 fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     let other_table = Write(Legacy, 0, Event);
     let park = [Write(Orders, 0, Poison), other_table, Write(Orders, 0, Event), Run];
-    // Before a backfill, the relay removes the parked events whose rows it will read again. It
-    // works backward from each key's newest event, and stops at an event whose row is gone.
-    // `Delete` lists the rows table by table, with `Legacy` after `Orders`. `Delete(2)` thus skips
-    // the two rows of `Legacy` and deletes the row of the newest event, so all events of the key
-    // stay parked.
+    // A backfill normally omits the rows of parked events. If it queues an older row of the key
+    // behind them, it must send their rows again too, or the key would end on the older event.
+    //
+    // `Delete(2)` skips the two rows of `Legacy`, and deletes the row of the key's newest event.
+    // That keeps the key's events parked: before a backfill, the relay removes them from the newest
+    // backward, and stops at one whose row is gone.
     let extend_queue = [Write(Orders, 0, Event), Write(Orders, 0, Poison), other_table, Delete(2)];
     replay(&[&park[..], &extend_queue, &[Unpublish(Orders)]].concat());
 }
 
 #[test]
 fn a_new_row_waits_for_a_backfill_that_is_repeated() {
-    // Connection 0 begins its transaction before `Tenant` is published, and later inserts into that
-    // table. The relay must assume that this row is older than the backfilled ones, so it
-    // repeats the backfill after streaming the row.
+    // Connection 0 begins its transaction before `Tenant` is published, so its row in `Tenant` may
+    // precede the backfilled ones. The relay therefore repeats the backfill after it has streamed
+    // that row. The last write must wait for the repeat.
     let gap = [Insert(0, Legacy, 1, Event), Publish(Tenant), Write(Tenant, 1, Event), Read(50)];
     let survey = [Check, Survey, Survey, Wait(2500), Check, Wait(10)];
     let backfill = [Read(1), RunSink, Read(2), Insert(0, Tenant, 0, Event), RunStore, Flush];
@@ -96,6 +97,8 @@ fn a_new_row_waits_for_a_backfill_that_is_repeated() {
 
 #[test]
 fn a_backfill_that_overtakes_a_parked_event_is_repeated_if_the_slot_is_lost() {
+    // The backfill is queued ahead of a parked event, which the slot would send again. The failover
+    // loses the slot, so only a second backfill can make the key end on its newest event.
     let poison = Write(Orders, 1, Poison);
     // The index wraps around, so `Delete(2)` deletes the only row, that of the poison event.
     let delete_row = [poison, Publish(Tenant), Run, Delete(2)];

@@ -50,8 +50,8 @@ pub(super) enum StoredCopies {
     /// The copies have not been looked up yet.
     #[default]
     Unlisted,
-    /// The events that were parked when the session started. The poller may still add dead and
-    /// skipped ones.
+    /// The events that were parked when the session started. Before a read, the poller may extend
+    /// this filter with the dead and skipped events.
     FoundAtStart(CopyFilter),
     /// The table was pinned for a backfill during this session, so its copies must be listed again.
     /// If there are any, the poller restarts the session, because the backfill could otherwise
@@ -148,9 +148,8 @@ impl PolledTable {
 
     /// Records that the table was pinned. `repair` is the kind of read that will remove the pin.
     ///
-    /// A suspended table gets `Repair::Poll`, and later continues at its cursor. The variants that
-    /// sort after it, `Backfill` and `Requested`, read the table from its start, so the cursor
-    /// is dropped. The sabotage `DropCursor` drops it for a suspended table too.
+    /// A backfill (`Repair::Backfill` or `Repair::Requested`) reads the table from its start, so it
+    /// drops the cursor. A suspended table (`Repair::Poll`) later continues at its cursor.
     pub(super) fn on_pinned(&mut self, repair: Repair) {
         if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
             self.expect_backfill();
@@ -200,8 +199,8 @@ impl PolledTable {
         self.health = TableHealth::Readable;
     }
 
-    /// Updates the health after a failure of the table, and returns what to do. Without
-    /// `may_halt`, a lasting failure normally only suspends the table.
+    /// Updates the health after a failure of the table, and returns what to do. `may_halt` is false
+    /// if this table should not stop the others, as when it only matches a pattern.
     pub(super) fn on_failed_read(
         &mut self,
         failure: &Failure,
@@ -217,8 +216,8 @@ impl PolledTable {
             TableHealth::Suspended { retries, since, .. } => (retries, since),
         };
 
-        // A suspension lets the other tables continue. A value that the server cannot return, for
-        // example because of its encoding or size, halts the relay even without `may_halt`.
+        // A value that the server cannot return, for example because of its encoding or size, halts
+        // the relay even without `may_halt`.
         let is_lasting = failure.class() != FailureClass::Transient;
         if is_lasting && (may_halt || is_unsendable(failure)) {
             return AfterFailedRead::Halt;

@@ -23,8 +23,8 @@ use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState};
 
 /// A page is *finished* once all its events have an outcome, so that its key only waits for the
-/// removal. The removal becomes urgent once at least one in this many running retries has a
-/// finished page.
+/// removal. Finished pages make the removal urgent in this ratio to the running retries: 160
+/// retries, for example, need 10 finished pages.
 const RETRIES_PER_FINISHED_PAGE: usize = 16;
 /// Each event that a retry settles adds this many tokens to `budgets.failing_keys`, the token
 /// bucket that limits the retries of keys that have failed. Retries thus speed up while they
@@ -147,10 +147,10 @@ impl Queues {
         // The page starts after the requested place if the event there is still stored but no
         // longer parked, as after a skip.
         let first = events.first().map_or(first, |it| it.place);
-        // Cut the page at the key's first unrouted or held event. `max(first)` keeps the page's
-        // first event even if an unrouted event precedes it. That cannot reorder the key:
-        // parking checks each loaded event before sending it, and if it finds an earlier
-        // unrouted event, it blocks the key with that event's failure instead.
+        // Cut the page at the key's first unrouted or held event. `max(first)` keeps at least one
+        // event, because only an event's outcome can end the retry. That cannot reorder the key: if
+        // an unrouted event precedes the loaded one, parking blocks the key with the unrouted
+        // event's failure instead of sending.
         let unrouted_limit =
             self.first_unrouted_place(id).map_or(Place::MAX, |unrouted| unrouted.max(first));
         let limit = unrouted_limit.min(self.first_held_place(id));
@@ -159,8 +159,7 @@ impl Queues {
         let page_len = events.len() as u32;
         self.update_stored(id, |key| {
             // An operator may have added or deleted rows, so correct the count. `next` is the place
-            // of the first event after the page. If there is one, the store has at
-            // least one event more than the page, and otherwise exactly the page.
+            // of the first event after the page, if the store has one.
             key.stored_count =
                 if next.is_some() { key.stored_count.max(page_len + 1) } else { page_len };
             let first_cut_off = events.get(count).map(|event| event.place);
@@ -271,9 +270,9 @@ impl Queues {
         Some(places)
     }
 
-    /// Completes a removal. The store has deleted `deleted` of its rows. The other rows are those
-    /// of dead-lettered events, which leave their keys but stay in the store. Returns the held
-    /// events that may now be sent, in commit order.
+    /// Completes a removal. `deleted` counts the rows that the store has deleted. The removal's
+    /// other rows are those of dead-lettered events, which leave their keys but stay in the store.
+    /// Returns the held events that may now be sent, in commit order.
     pub fn on_removed(&mut self, deleted: usize) -> Vec<(RetryId, HeldEvent)> {
         let rows = std::mem::take(&mut self.retries.removing);
         let events_before = self.store.total_events();
@@ -393,9 +392,8 @@ impl Queues {
         } else if key.next_page().is_none() {
             return self.release_held(id, key.group);
         } else if was_page_delivered && !self.groups.get_mut(key.group).has_recovered() {
-            // This key works, so the failures of other keys in its group must not delay its next
-            // page. In a recovered group, which has no such delay, the key instead
-            // waits for its turn below.
+            // This key works, so it skips the backoff that other keys have caused in its failing
+            // group. In a recovered group, it takes turns with the others instead.
             self.transition(id, key.group, KeyState::Due);
         } else {
             self.transition(id, key.group, KeyState::Waiting);

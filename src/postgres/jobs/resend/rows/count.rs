@@ -63,8 +63,7 @@ impl ResendTable {
                     Failure::definite(format!("{operation}: unexpected query result"))
                 })
             };
-            // Column 0 is the size of this group. Columns 1 and 2 are totals for the whole table,
-            // which every row repeats.
+            // Every row repeats the totals for the whole table in columns 1 and 2.
             let events = number(0)?;
             totals.events += events;
             totals.matches = number(1)?;
@@ -97,9 +96,9 @@ impl ResendTable {
     /// Returns whether `part` is a JSON member whose whole column must be read, so that the router
     /// can extract it.
     ///
-    /// That is the case if the column is not `jsonb`, because one invalid document would fail the
-    /// query. It is also the case if `parts` includes a parent of the member, because a sample
-    /// event cannot be built from both.
+    /// The server extracts members only from `jsonb`. It would have to cast any other column to
+    /// JSON, and one invalid document would then fail the query. The whole column is also read if
+    /// `parts` includes a parent of the member, because a sample event cannot be built from both.
     fn needs_whole_document(&self, part: &KeyPart, parts: &[KeyPart]) -> bool {
         if part.path.is_empty() {
             return false;
@@ -130,9 +129,8 @@ impl ResendTable {
         }
 
         let rows = format!("SELECT {key} AS key, {place} AS place{definitions} FROM {table}");
-        // Without `--only`, each key is resent from its first matching row to its end. `condition`
-        // selects the events that match the filter, and `are_events` all of the relay's events. If
-        // the two are equal, there are no later rows to add.
+        // Without `--only`, each key is resent from its first matching row to its end. If the
+        // filter's `condition` already selects all events, there are no later rows to add.
         let adds_later_rows = !self.only && condition != are_events;
         let selected = if adds_later_rows {
             format!(
