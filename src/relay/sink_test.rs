@@ -56,10 +56,9 @@ async fn test_when_needed(
     let interval = RETEST_INTERVAL.min(sabotage::max_wait());
     let mut reference_interval = interval;
     loop {
-        // `before` and `after` are the other instances' entries at the start and the end of a test.
-        // An instance with `Fitness::Fit` becomes worse only if another one already lacked its
-        // fault at the start. A fault that the other loses during the test may just be an outage
-        // whose end it has noticed first.
+        // The other instances' entries are read both before and after the test. When an outage ends
+        // during the test, another instance may notice that first, which must not make this
+        // instance worse.
         let before = rosters.borrow_and_update().others.clone();
         let is_waiting = *roles.borrow_and_update() == StreamRole::Waiting;
         if !instances.test_history().needs_test(&before, is_waiting) {
@@ -100,8 +99,8 @@ async fn test_when_needed(
     }
 }
 
-/// Compares this instance's latest result with each new result of the other instances, even during
-/// a test.
+/// Compares this instance's latest result with each new result of its references, the other
+/// instances that `instances::fitness` chooses for comparison. This continues during a test.
 async fn follow_references(instances: &InstanceChannel) -> Infallible {
     let mut rosters = instances.roster.subscribe();
     loop {

@@ -91,9 +91,8 @@ impl Walk<'_> {
         }
 
         let mut alert_rules = Vec::new();
-        // Spans and alerts are enabled so that the walk can search them for leaked payloads. These
-        // settings are used only in walks without an earlier release, which is exactly when
-        // `has_schedule` is true.
+        // Enable spans and alerts, so that the walk can search them for leaked payloads. Only a
+        // walk with the old binary has no schedule, and it omits these settings too.
         if self.has_schedule() {
             // A logical message has no column `trace`.
             route["trace_context"] = json!({"column": "trace", "optional": self.scenario.messages});

@@ -88,8 +88,8 @@ pub async fn load(
     Ok(loader.loaded)
 }
 
-/// Loads the registry's rules, such as those for encryption, for a `schema` setting whose payloads
-/// get the ID of `version`, and stores them in its `subjects`.
+/// Loads the registry's rules, such as those for encryption, into `config.subjects`. `version` is
+/// the schema version with whose ID the `schema` setting prefixes each payload.
 pub async fn load_prefix_rules(
     config: &mut SchemaConfig,
     version: u32,

@@ -44,8 +44,8 @@ const SAMPLE_TIMEOUTS: Limits =
 /// - `holding` lists the five oldest open transactions, which hold the slot back. It omits
 ///   transactions that are younger than a second, and those without an xid, because they have
 ///   written nothing and so retain no WAL.
-/// - [`SlotSampler::prepare`] fills in the placeholders `$idle_timeout$`, `$inbox_duplicates$` and
-///   `$is_busy$` (the walsender is decoding).
+/// - [`SlotSampler::prepare`] replaces each `$name$` with an SQL constant, such as
+///   [`INBOX_DUPLICATES_SQL`]. `$is_busy$` tests whether the walsender is decoding.
 const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')

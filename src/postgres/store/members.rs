@@ -15,7 +15,7 @@ use crate::primitives::failure::Failure;
 /// Selects a [`Member`] for each relay of the set `$1`. Despite its name, the JSON column `resend`
 /// of the state row holds the registry, including the membership under the key `shard`.
 /// Rows are converted to JSON, because the table of an earlier release may lack some columns.
-/// Only state rows whose names begin with the set's name are joined, as those of all its shards do.
+/// Every shard's name begins with the set's name, so the join skips all other state rows.
 ///
 /// A relay is running if its polling lease (`held_until`) has not expired, or if its slot is
 /// active. A relay without a membership forms a set that is named after its slot.

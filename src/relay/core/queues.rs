@@ -112,7 +112,6 @@ use crate::routing::{Destination, SinkIndex};
 
 #[derive(Debug, Default)]
 pub struct Queues {
-    /// The state of each blocked key.
     keys: HashMap<QueueId, BlockedKey, FixedState>,
     /// The held events of each queue that has any. A dead letter waits here for its write without
     /// an entry in `keys`, because it blocks nothing.
@@ -124,10 +123,10 @@ pub struct Queues {
     due: VecDeque<QueueId>,
     /// The keys in [`KeyState::Stale`].
     stale: Vec<QueueId>,
-    /// Whether an operator's request to retry or skip events has failed, so that it is unknown
-    /// whether it changed the store. The store must then be read again. That read makes every key
-    /// with a running retry `Stale`: only the number of such a key's stored events can be
-    /// compared, and it may match although the events differ.
+    /// Whether an operator's request to retry or skip events has failed, and may or may not have
+    /// changed the store. The store must then be read again and compared with `keys`. A key that is
+    /// being retried becomes `Stale`, so that it is compared after its page is finished. Until
+    /// then, only its `stored_count` could be compared, which may match although the events differ.
     pub has_uncertain_change: bool,
     retries: Retries,
     budgets: KeyRetryBudgets,
@@ -141,7 +140,6 @@ pub struct Queues {
     recent_event_size: usize,
     /// The start of the session. It is `None` only in a default value.
     started_at: Option<Instant>,
-    /// The sinks that an operator has paused.
     paused_sinks: Vec<SinkIndex>,
     pub groups: FailureGroups,
     /// Tracks how full the store is, and which write is pending.

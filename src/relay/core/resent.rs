@@ -136,11 +136,9 @@ pub(super) fn report_undelivered(
     let outcome = ResendOutcome {
         destination: Some(event.destination.name().into_owned()),
         may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).in_doubt.contains(*place),
-        // Every result but a final rejection pauses the key, because the event will be retried. If
-        // the receiver discards duplicates, a rejection pauses the key too, until the resender has
-        // stored the rejection. Without that record, a restart could send the event again, this
-        // time successfully. The receiver would then discard the key's later events as duplicates,
-        // so that this older event would remain the last one that it has for the key.
+        // Every result but a final rejection pauses the key, because the event will be retried.
+        // `ResendOutcome::pauses_key` explains why a rejection must pause it too if the receiver
+        // may discard duplicates.
         pauses_key: !matches!(result, ResendResult::Rejected(..))
             || may_deduplicate(cx, Some(event.sink)),
         result,

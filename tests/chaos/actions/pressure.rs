@@ -21,13 +21,12 @@ use crate::writer::KEYS_PER_SOURCE;
 const WRITE_UNRELATED_WAL: &str =
     "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
 
-/// Each transaction of a backlog spreads its 8 events randomly over 4 new keys (`KEYS_PER_SOURCE`).
-/// By chance, a tenth of those 32 × 4 keys get no event. The other 115 or so are more keys than the
-/// relay loads from the parked table at once.
+/// Enough transactions for a backlog to have more keys than the relay loads from the parked table
+/// at once. Each spreads its events randomly over `KEYS_PER_SOURCE` new keys. A tenth of those get
+/// no event, which leaves about 115 keys.
 const BACKLOG_TRANSACTIONS: usize = 32;
 const EVENTS_PER_TRANSACTION: usize = 2 * KEYS_PER_SOURCE;
-/// The rate limit of all shards together. The *catch-up*, the delivery of the backlog's 256 events,
-/// then takes about 4 s.
+/// The rate limit of all shards together. Delivering the backlog's 256 events then takes about 4 s.
 const CATCH_UP_EVENTS_PER_SECOND: usize = 60;
 
 /// Exceeds the WAL budget during a sink outage, and checks that the slot advances without a broker.

@@ -85,9 +85,9 @@ impl PolledOutbox {
         Self { database, topics, settings }
     }
 
-    /// Waits until the stored progress counts every existing row as processed. Waiting for that
-    /// progress to reach the server's current snapshot could take an hour, because the relay
-    /// rarely stores its progress while no events are written.
+    /// Waits until the stored progress counts every existing row as processed. It does not wait for
+    /// the progress to reach the server's current snapshot. That could take an hour, because an
+    /// idle relay rarely stores its progress.
     pub(crate) async fn wait_settled(&self) {
         // The first result column is true once the stored progress, the snapshot `published_to`,
         // sees every row and no table is pinned. The JSON in `polled` lists the pinned

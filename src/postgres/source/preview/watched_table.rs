@@ -163,7 +163,6 @@ impl WatchedTable {
         Ok((listing, first_page))
     }
 
-    /// Scans the table for rows that have not been shown.
     async fn list_new_rows(&self, session: &SqlSession) -> Result<Listing, Failure> {
         let table = &self.table;
         let in_backlog = self.backlog.as_ref().map_or("false", |backlog| &backlog.condition);
@@ -224,9 +223,9 @@ impl WatchedTable {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        // A relay would hold a row whose column a migration has replaced, because its value may be
-        // lost. The preview shows the blank value instead. The query ignores the migrations from
-        // before `caught_up_xid`, so `u64::MAX` makes it ignore all of them.
+        // `PageQuery::read` fails if a migration after `caught_up_xid` has replaced a column, and
+        // may have lost a row's value. The preview should show the blank value instead, so it
+        // passes `u64::MAX`, which no migration follows.
         let query = PageQuery {
             caught_up_xid: u64::MAX,
             ..PageQuery::new(fetch_sql(&self.table, &wanted))
@@ -406,7 +405,7 @@ fn order_sql(table: &Table) -> String {
 }
 
 /// A query for the `wanted` rows by their physical position. Each row's sort key (`place`) is its
-/// index.
+/// index in `wanted`.
 fn fetch_sql(table: &Table, wanted: &[&NewRow]) -> String {
     let mut indexes = serde_json::Map::new();
     let mut ctids = Vec::new();

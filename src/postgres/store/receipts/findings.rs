@@ -1,8 +1,6 @@
-//! Stores the results of the audit: its progress in `pgoutbox.audit`, and a bounded list in
-//! `pgoutbox.unaccounted`.
-//!
-//! An unaccounted row may never have been delivered.
-//! Retention keeps the listed rows.
+//! Stores the audit's progress in `pgoutbox.audit`, and lists the unaccounted rows in
+//! `pgoutbox.unaccounted`. Retention keeps the listed rows, because they may never have been
+//! delivered.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +15,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-/// The maximum length of a relay's list. Further unaccounted rows cannot be listed, and so cannot
-/// be protected one by one. Once the list is full, the relay's retention therefore stops, and the
-/// receipts of a table with such rows no longer expire.
+/// How many unaccounted rows a relay may list. Retention can protect only listed rows, so it stops
+/// once the list is full. If a table has unaccounted rows that do not fit, its receipts no longer
+/// expire.
 pub const MAX_UNACCOUNTED: usize = 10_000;
 
 const READ_ERROR_CONTEXT: &str = "reading the audit results";

@@ -87,10 +87,10 @@ impl TopicMonitor {
                 topic.state.usage = TopicUsage::Deleted;
             }
             (Gate::NeedsLookup, Lookup::Refused(_)) => {
-                // The topic may have been deleted while it was retired, and if the sink is
-                // configured to create topics, the next lookup does so. The current
-                // producers would continue with the old topic's sequence numbers, so they must be
-                // replaced.
+                // The topic may have been deleted while it was retired. With the gate `Unknown`,
+                // the next lookup creates it again, if the sink is configured to create topics. The
+                // producers must be replaced, because they would continue with the old topic's
+                // sequence numbers.
                 topic.state.tracker.enter_gate(Gate::Unknown, now);
                 self.health.request_replacement(Replacement::Planned);
             }

@@ -112,9 +112,9 @@ async fn the_image_loads_as_oci_and_docker_archive_and_prints_an_event() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-dist"]
 async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
-    let ca_name = "the company's";
+    let arbitrary_ca_name = "the company's";
     let broker_host = "127.0.0.1";
-    let certificates = Certificates::new(ca_name, broker_host);
+    let certificates = Certificates::new(arbitrary_ca_name, broker_host);
     let tls = Some((&certificates).into());
     let kafka = PrivateKafka::start(&KafkaOptions { tls, ..KafkaOptions::default() }).await;
     let database = Database::create(Server::Newest, "trusted").await;
