@@ -41,8 +41,8 @@ pub enum Fault {
     /// `xmin` counts as processed. Only the transaction ID in a row's own `xid` column then
     /// decides whether the row is processed.
     IgnoreHorizon,
-    /// Does not notice that the server has crashed or failed over, which starts a new *incarnation*
-    /// of it, and so keeps using the progress that it has in memory.
+    /// Keeps using the progress in memory after a crash or failover has started a new *incarnation*
+    /// of the server.
     IgnoreIncarnation,
     /// Trusts stored state that was restored from a dump, although its transaction IDs may be
     /// another cluster's.
@@ -96,9 +96,8 @@ pub enum Fault {
     /// progress, instead of before. The counts can then include writes that the snapshot does
     /// not see.
     StatisticsAfterSnapshot,
-    /// Fails to update the time of the latest events, which is stored with the progress. When a
-    /// snapshot without new events replaces a snapshot that is not stored yet, it should
-    /// inherit that snapshot's time, but does not.
+    /// Loses the time of the latest events when their snapshot is replaced before it is stored. If
+    /// the new snapshot has no events of its own, the stored progress then keeps an outdated time.
     DropEventTime,
     /// Discards an in-progress transaction although it has rows of tables in the publication.
     DiscardStreamedRows,
@@ -120,8 +119,8 @@ pub enum Fault {
     /// Records rows as processed after giving up on storing their receipts, but does not exempt
     /// those rows from the audit.
     OmitExemption,
-    /// Ignores the tagged position by which the previous process shows that it could not store some
-    /// receipts, so their rows are not exempted from the audit.
+    /// Does not exempt rows from the audit after the previous process has discarded their receipts.
+    /// That process reports the loss by tagging its position with 2 bytes instead of 1.
     IgnoreReceiptTag,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,

@@ -160,8 +160,6 @@ impl Walk<'_> {
     ) -> Option<&'static str> {
         let deduplicates = self.scenario.sinks[sink].deduplicates();
         let last = &self.events[record.event];
-        // Events are numbered from 0, and `events_before_rename` is how many the walk had written
-        // when it renamed the table.
         let predates_rename = last.number < self.tables[last.source?].events_before_rename;
         let deliveries =
             last.obligations.get(&relay)?.delivered_to_sinks.iter().filter(|&&other| other == sink);
@@ -201,6 +199,7 @@ fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'s
     if last.outcome != Outcome::Committed || newest.outcome != Outcome::Committed {
         return Some("a failover undid a commit");
     }
+    // When `init` adds a table, the walk removes the obligations of its deleted rows.
     if !newest.obligations.contains_key(&relay) {
         return Some("the newest row was deleted before `init` added its table");
     }

@@ -57,10 +57,8 @@ pub struct MigrationRequest<'a> {
 /// Receives a description of the current step, and its completed fraction.
 type ProgressCallback<'a> = &'a mut dyn FnMut(&str, f64);
 
-/// The state of one run of `pgoutbox verify --migration`.
 struct Migration<'a> {
     matcher: Matcher<'a>,
-    /// The period, and the number of records per partition, to sample.
     range: SampleRange,
     on_progress: ProgressCallback<'a>,
     report: MigrationReport,
@@ -120,8 +118,8 @@ impl Migration<'_> {
     }
 
     /// Compares the topics that the configuration sends to. It also searches the cluster's other
-    /// topics if a route could produce any topic name, or if no record was found for some route
-    /// or expected topic.
+    /// topics if a route's topic has no constant part, as in `${type}`, or if no record was found
+    /// for some route or expected topic.
     async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
         let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
         // `others` starts with the names that are most similar to those of the expected topics.
@@ -145,8 +143,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Returns a message for each route, and each of the sampled rows' topics, for which no record
-    /// has been compared.
+    /// Returns a message for each route and topic for which no record has been compared.
+    /// `topics_of_rows` are the topics that a sample of the outbox rows is routed to.
     fn describe_uncompared(
         &self,
         cluster: &Cluster<'_>,

@@ -204,8 +204,8 @@ impl Scalar {
             Self::Enum(symbols) => json!(symbols.get(read_count(data)?)?),
             Self::Decimal { scale, size, .. } => {
                 let bytes = read_bytes_or_fixed(data, *size)?;
-                // No supported decimal has more bytes than the limit on digits, and a longer one
-                // would be slow to format.
+                // Reject an oversized value, which would be slow to format. A valid decimal passes,
+                // because it needs at most one byte per digit.
                 if bytes.len() > decimal::MAX_PRECISION {
                     return None;
                 }
@@ -265,7 +265,6 @@ impl Scalar {
     }
 }
 
-/// The JSON strings that stand for floating-point values that are not finite.
 const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 const UUID_HYPHEN_OFFSETS: [usize; 4] = [8, 13, 18, 23];
 

@@ -67,7 +67,7 @@ pub(super) async fn respond(
     }
 }
 
-/// Authorizes and answers a GET. The only path besides those of parked events is [`RESEND`].
+/// Authorizes and answers a GET, which lists parked events or shows a resend's progress.
 async fn read(head: &Parts, endpoint: &EndpointState) -> Result<Value, RequestError> {
     page::authorize(&head.headers, endpoint)?;
     let query = head.uri.query().unwrap_or_default();
@@ -85,7 +85,7 @@ async fn read(head: &Parts, endpoint: &EndpointState) -> Result<Value, RequestEr
     outcome.map_err(|failure| (status_code_for(&failure), failure))
 }
 
-/// Authorizes and handles a POST. The path that the match does not name is [`RESEND`].
+/// Authorizes and handles a POST, which pauses or resumes sinks, or cancels or starts a resend.
 async fn change(
     head: &Parts,
     body: Incoming,

@@ -22,7 +22,7 @@ use crate::actions::{Key, Kind};
 use crate::fixtures;
 use crate::store::MemoryStore;
 
-/// The length of every WAL record. PostgreSQL aligns them to 8 bytes.
+/// The length of every WAL record. It is a multiple of 8, which is PostgreSQL's alignment.
 const RECORD_BYTES: u64 = 16;
 const FIRST_XID: u64 = 1000;
 
@@ -199,8 +199,8 @@ impl Server {
         let horizon = progress.effective_horizon();
         // In the model, exactly the tables with an order column also have an `xid` column.
         let has_xid = row.table.has_order_column() && row.kind != RowKind::WithoutXid;
-        // As in the SQL condition, an `xmin` from `xmax` on counts as old, like one from before a
-        // wraparound.
+        // As in the SQL condition, a row counts as old if `xmin >= xmax`, as if it were written
+        // before a wraparound.
         let is_recent = horizon == 0 || (horizon..self.xmax).contains(&xmin);
         (has_xid && progress.snapshot.sees(row.writer_xid)) || !is_recent
     }
@@ -294,8 +294,6 @@ impl Server {
                 .iter()
                 .any(|id| (self.rows[*id].table, self.rows[*id].key) == (table, key))
         };
-        // The inserting connection must not be committing, and no other connection may hold the
-        // lock on the key.
         let is_blocked = self.open.iter().enumerate().any(|(index, transaction)| {
             transaction.as_ref().is_some_and(|transaction| {
                 if Some(index) == connection {
@@ -390,8 +388,7 @@ impl Server {
         }
         self.wal.truncate(records);
         let end = self.wal_end();
-        // The slot forgets its positions in the lost WAL. `untagged` rounds a tagged position up to
-        // the LSN that it stands for.
+        // The slot forgets its positions in the lost WAL.
         self.slot_positions.retain(|position| untagged(*position) <= end);
 
         self.data = Data::default();

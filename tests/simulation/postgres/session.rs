@@ -206,8 +206,8 @@ impl Session<'_, '_> {
         }
 
         let server = &self.world.server;
-        // Check the rows if the database may have changed. A commit that only becomes visible
-        // writes no WAL record.
+        // Check the rows if the database may have changed. A `Commit` can make rows visible without
+        // adding to the WAL, because `StartCommit` may have written its record already.
         let may_differ = (wal_length, restarts) != (server.wal.len(), server.restarts)
             || matches!(action, Action::Commit(_));
         if may_differ {
@@ -391,8 +391,6 @@ impl Session<'_, '_> {
             ),
             (self.core.unsettled() > 0 || !server.data.parked.rows.is_empty(), "events remain"),
             (
-                // The relay *tags* a confirmed position by subtracting a few bytes, which
-                // `untagged` adds back.
                 server.slot_positions.last().copied().map(untagged) != Some(server.wal_end()),
                 "the slot does not advance",
             ),

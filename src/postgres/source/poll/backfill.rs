@@ -88,7 +88,7 @@ impl Poller {
         });
         let ready =
             ready.filter_map(|table| Some((table, self.plan_for(table).backfill_target()?)));
-        // Prefer the backfill that is already in progress. It yields `false`, which sorts first.
+        // Prefer the backfill that is already in progress. Its sort key, `false`, is the lowest.
         let Some((table, target)) =
             ready.min_by_key(|(table, _)| Some(table.oid) != oid_in_progress)
         else {
@@ -111,7 +111,7 @@ impl Poller {
     }
 
     /// Keeps a survey running for each backfill that lacks a target, and records the targets that
-    /// have been measured.
+    /// have been measured. A table that has replaced another waits until that one is read.
     fn sync_surveys(&mut self) {
         let state = &self.feed.ledger.state;
         let wanted = self.pinned_tables().filter(|table| {
@@ -249,7 +249,6 @@ impl Poller {
     }
 }
 
-/// The inputs for reading one page of a backfill.
 struct Scan<'a> {
     session: &'a SqlSession,
     server_run: &'a ServerRun,
@@ -317,7 +316,6 @@ impl Scan<'_> {
         Ok((page, after.map(|_| BackfillCursor { after, ..cursor })))
     }
 
-    /// Reads a page of the phase `Stable` or `Recent`.
     async fn unordered_page(
         &self,
         cursor: BackfillCursor,
@@ -370,11 +368,12 @@ impl Scan<'_> {
     /// `key`.
     fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
         let Self { session, server_run, state, table, target, limits } = *self;
-        // A polling relay leaves the rows that were committed after the target's snapshot to its
-        // next round, which finds them by `xid`. Every transaction that can have inserted a
-        // row within the target's range has an ID below `writers_before`. A higher `xid` must
-        // come from elsewhere, such as a restore from another server. The round would not find such
-        // a row, so it stays in the backfill.
+        // A polling relay's backfill omits the rows that were committed after the target's
+        // snapshot, because the next round finds them by `xid`.
+        //
+        // The exception is a row with `xid >= writers_before`, which the round would not find. No
+        // writer of the target's range has such an ID, so it comes from elsewhere, such as a
+        // restore from another server.
         let is_polling = state.checkpoint.source == Source::Tables;
         let is_left_to_polling = match table.xid_and_order_sql() {
             Some((xid, _)) if is_polling => format!(
@@ -396,8 +395,8 @@ impl Scan<'_> {
             ),
             // The `identity` is needed only to mark the row.
             identity: state.polled_status_column(table).map(|_| table.row_identity_sql()),
-            // No additional SQL expression is read along with the page.
             extra: "NULL".to_owned(),
+            // A migration before this transaction cannot have dropped the rows' values.
             caught_up_xid: state.caught_up_xid(table),
         }
     }

@@ -40,7 +40,7 @@ const OVERFLOW_ATTRIBUTE: &str = "pgoutbox-headers";
 /// cannot represent it.
 ///
 /// A header `NAME:Number` becomes the number attribute `NAME`, and replaces a plain header `NAME`.
-/// A route can thus change the type of a header from `headers_from`.
+/// A route can thus send a header that `headers_from` supplies as a number.
 pub(super) fn from_headers(
     event: &RoutedEvent,
     service: AmazonService,
@@ -116,7 +116,7 @@ fn number_attribute<'a>(name: &'a str, bytes: &'a [u8]) -> Result<Attribute<'a>,
     Ok(Attribute { name, value, data_type: DataType::Number, value_bytes: bytes.len() })
 }
 
-/// Builds one attribute whose value is a JSON object of the names and values in `headers`.
+/// Builds one attribute that holds `headers` as a JSON object.
 fn combine(
     name: &'static str,
     headers: Vec<(&str, &str)>,

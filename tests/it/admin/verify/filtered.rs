@@ -1,8 +1,7 @@
 //! Tests a publication with an intentional row filter and column list. The rows that it filters out
 //! are not events, so streaming, `resend`, `verify`, `recover` and polling must all ignore them.
 //!
-//! `create_outbox` creates a publication, and a table with the test's published `columns` and
-//! `created_at`. A `Reader` keeps all records that it has read, so its counts are totals.
+//! A `Reader` keeps all records that it has read, so its counts are totals.
 
 use super::*;
 use crate::support::{Reader, Server, Topics, deduplicated_texts, kafka_brokers, wait_until};
@@ -14,6 +13,7 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     database.create_outbox().await;
     let sql = database.sql();
     let name = database.name();
+    // Publish every column of the default outbox except `created_at`.
     let columns = "id, aggregate_type, aggregate_id, type, payload";
     // No row has the type `pong`, so the `OR` admits no further row. It only makes the filter a
     // compound condition, which must keep its meaning when a query combines it with others.

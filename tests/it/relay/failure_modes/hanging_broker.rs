@@ -14,8 +14,8 @@ on_postgres!(
 
 const WAL_SENDER_TIMEOUT: &str = "2s";
 
-/// Returns how many status updates span four timeouts, or twelve in a soak run. The relay sends
-/// four per timeout.
+/// A test lasts four timeouts, or twelve in a soak run. The relay sends four status updates per
+/// timeout.
 fn status_updates_to_observe() -> usize {
     small_unless_soak(16, 48)
 }
