@@ -2,7 +2,8 @@
 //!
 //! If no version accepts an event, a version that does may have been registered a moment ago. The
 //! rejection is therefore provisional: the event waits for a refresh that starts after the event
-//! was read. A refresh is *answered* if it succeeds or fails permanently.
+//! was read. A refresh can take several requests, each with its own response. The refresh as a
+//! whole is *answered* once it succeeds or fails permanently.
 //!
 //! | State | Next refresh after | A rejected event |
 //! |---|---|---|
@@ -187,8 +188,8 @@ impl Subject {
     ) -> Arc<Self> {
         let versions = loaded.clone().unwrap_or_default();
         let failure = loaded.err();
-        // If the subject's latest version had an encryption rule at the first load, the subject
-        // starts with an encryption hold. The primary version carries it as `initial_hold`.
+        // The primary version has an `initial_hold` if the subject's latest version had an
+        // encryption rule at the first load.
         let hold = versions.first().and_then(|primary| primary.initial_hold.clone());
         let state = SubjectState { versions, failure, hold, ..SubjectState::default() }.into();
         Arc::new(Self { name, follows_new_versions, last_use: AtomicU64::new(0), state })
@@ -256,8 +257,8 @@ impl Subject {
         let mut reported: Option<Violation> = None;
         for (index, version) in versions.iter().enumerate() {
             match apply(version) {
-                // The subject has no hold, but this version has an encryption rule, which consumers
-                // would apply. The result is therefore not used, and the next version is tried.
+                // Skip this version, even though the subject has no hold. Consumers would apply its
+                // encryption rule, but the relay cannot encrypt.
                 Ok(_) if enforces_rules && version.encryption_failure.is_some() => {
                     encryption_failure = version.encryption_failure.as_ref();
                 }
@@ -297,8 +298,8 @@ impl Subject {
         })
     }
 
-    /// Returns a sort key if a refresh is due, and otherwise `None`. `loaded_at` is when the relay
-    /// started.
+    /// Returns a sort key if a refresh is due. The first routine refresh is timed from `loaded_at`,
+    /// the initial load of the subjects.
     ///
     /// The key is whether the refresh is only routine, and when the previous one started, if any.
     /// In ascending order, subjects with waiting events thus come first, and then those that
@@ -389,8 +390,7 @@ impl Subject {
         is_answer
     }
 
-    /// Updates whether the registry has timed out. Returns `true` only if it has newly timed out
-    /// with this call.
+    /// Updates whether the registry has timed out. Returns whether the timeout is new.
     pub(super) fn update_timeout(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         let had_timed_out = state.has_timed_out;

@@ -5,9 +5,6 @@
 //! would hide a violation, so some of the actions *retire* the current keys, which means that the
 //! walk writes no more events for them.
 //!
-//! The walk fails if a relay lists a key as incomplete although no disturbance was recorded.
-//! `shape.seq` says whether a table has an *order column*, which numbers its rows from a sequence.
-//!
 //! A plain event with the number N has the type `event-N`. A webhook accepts an event with status
 //! 204, and rejects it with 422.
 
@@ -28,7 +25,8 @@ const PAGE_EVENTS: usize = 8;
 /// Restarts a relay in the middle of a backfill whose events are also in the slot. The table needs
 /// a reliable order column.
 pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // The values of a sequence with a `CACHE` do not follow the insertion order.
+    // `shape.seq` means that the table has an order column. With a `CACHE`, its sequence does not
+    // follow the insertion order.
     let table = walk.pick_table(|it| it.shape.seq && !it.has_cached_sequence);
     if table.is_none() || walk.relays[relay].polls {
         return Ok(false);
@@ -69,8 +67,8 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Makes a webhook reject an event and fail its dead letter, which is then parked. Once the webhook
-/// accepts both again, the event must arrive only as a dead letter.
+/// Makes a webhook reject both an event and its dead letter, so that the dead letter is parked.
+/// Once the webhook accepts both again, the event must arrive only as a dead letter.
 pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let table = walk.pick_any_table();
@@ -83,13 +81,13 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
 
-    // The first settle point delivers the poison events of earlier actions, which would otherwise
-    // become dead letters too. The second one deploys the route with the dead-letter path.
+    // The first settle point relaxes the configuration for any undeliverable events of earlier
+    // actions, which would otherwise become dead letters too. The second one deploys the route with
+    // the dead-letter path.
     walk.run_settle_point()?;
     walk.destinations[sink].route["dead_letter"] = serde_json::json!({"path": "/dead"});
     walk.run_settle_point()?;
 
-    // The next event to be written gets this number.
     let number = walk.events.len();
     let status = [404, 503][walk.rng.random_range(0..2)];
     walk.log_step(&format!("event {number} is rejected, and its dead letter gets {status}"));

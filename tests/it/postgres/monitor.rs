@@ -2,9 +2,9 @@
 //! timely and accurate.
 //!
 //! The monitor samples the slot periodically, and `/status` shows its latest *report* under the key
-//! `monitor`. There, `looked_at` is the time of the last successful sample, which the descriptions
-//! of waits call a *look*. `failure` is the latest error, and `seconds_to_exhaustion` predicts when
-//! the slot will exceed `max_slot_wal_keep_size`.
+//! `monitor`. A successful sample is a *look*, and `looked_at` is the time of the last one.
+//! `failure` is the latest error, and `seconds_to_exhaustion` predicts when the slot will exceed
+//! `max_slot_wal_keep_size`.
 
 mod metrics;
 mod warnings;
@@ -30,7 +30,6 @@ async fn wait_report(
 ) -> Value {
     wait_until(description, async || {
         let report = relay.status().await?["monitor"].take();
-        // `looked_at` is the time of the latest successful sample, and is null before the first.
         let has_sample = report["looked_at"].is_string();
         (has_sample && condition(&report)).then_some(report)
     })

@@ -15,8 +15,10 @@
 //!
 //! A job resends each table in *batches* of keys. It *lists* the IDs of a batch's rows with one
 //! query, and then reads and sends the rows in *pages*. A *replay* is the resend of one key within
-//! a batch. Meanwhile, live events can overtake the resent ones. The core therefore *watches* the
-//! batch's keys: it *notes* the IDs of their live events, which the job repeats after the old ones.
+//! a batch.
+//!
+//! Live events can overtake the resent ones. The core therefore *watches* the batch's keys: it
+//! *notes* the IDs of their live events, which the job repeats after the old ones.
 //!
 //! A key has *begun* once one of its events may have been sent, and is *unfinished* until the
 //! cursor passes it. Before it begins, it is *reserved* in the stored job, so that a restart knows
@@ -66,7 +68,6 @@ use crate::relay::resend::{ResendPage, ResendReport, ResendTicket, WatchedKeys};
 pub struct ResendMachine {
     slot: String,
     limits: ResendLimits,
-    /// The job in progress, if any.
     run: Option<JobRun>,
     incomplete_list: IncompleteList,
     /// The sequence number of the last event that was handed to the core, which reports each
@@ -113,8 +114,6 @@ impl ResendMachine {
     }
 
     /// Prepares to run the stored job, unless there is none or it has ended.
-    /// `origin` says whether the job was inherited from an earlier session, or submitted during
-    /// this one.
     fn run_if_open(
         &self,
         job: Option<ResendJob>,

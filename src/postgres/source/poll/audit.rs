@@ -70,19 +70,17 @@ impl Poller {
             return Ok(());
         }
 
-        // This reads the server's current snapshot. Its `horizon` is the oldest running
-        // transaction.
+        // `current.horizon` is the oldest running transaction, not a table's progress horizon.
         let current = Progress::now(session).await?;
         let unprocessed_condition = |state: &State, table: &Table| {
             let (xid, _order_column) = table.xid_and_order_sql()?;
             if state.pin_of(table.oid).is_some() {
                 return None;
             }
-            // Match the unprocessed rows whose `xid` is NULL or lies in the future.
-            // `past_horizon_sql` selects the rows whose `xmin` is not older than the
-            // oldest running transaction, and those are left to a later search. A backfill cannot
-            // advance the progress horizon beyond that transaction, so such a row would
-            // stay unprocessed and cause one backfill after another.
+            // Match the unprocessed rows whose `xid` is NULL or lies in the future. Leave a row to
+            // a later search unless its `xmin` precedes the oldest running transaction. A backfill
+            // cannot advance the progress horizon beyond that transaction, so the row would stay
+            // unprocessed and cause one backfill after another.
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
                 current.snapshot.xmax,
@@ -94,11 +92,10 @@ impl Poller {
             self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
         }
 
-        // A baseline may be measured only after all transactions have ended that were open when the
-        // progress horizon was set. If a backfill set the horizon, it has already waited
-        // for them. If an earlier session set it, they all began before this session's
-        // first search, so they have ended once the oldest running transaction is newer than that
-        // search.
+        // A baseline must wait for the transactions that were open when the progress horizon was
+        // set. If a backfill set the horizon, it has already waited for them. If an earlier session
+        // set it, they all began before this session's first search. They have thus ended once the
+        // oldest running transaction is newer than that search.
         let first_xmax = *self.audit_schedule.first_xmax.get_or_insert(current.snapshot.xmax);
         if current.horizon >= first_xmax {
             self.update_baselines(session, current.snapshot.xmax).await?;

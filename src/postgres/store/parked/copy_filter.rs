@@ -2,14 +2,11 @@
 //! their event.
 //!
 //! The row of a dead or skipped event is always omitted. The row of a parked event is omitted
-//! unless its key is *rewound*, which means that an older event of the key is queued behind the
-//! copy. The row must then be sent again. Otherwise that older event would be the last one that
-//! consumers receive for the key.
+//! unless its key is *rewound*: an older event, by the table's order column, is queued behind the
+//! copy.
 //!
-//! [`Digests`] is a multiset of event digests, whose `remove_event` removes one occurrence and
-//! returns whether there was one.
-//!
-//! Which of two events is older follows from the table's order column.
+//! For example, event 2 is parked, and a backfill then reads row 1, which queues behind it. Row 2
+//! must be sent again, or consumers would receive event 1 last.
 
 use std::collections::{HashMap, HashSet};
 

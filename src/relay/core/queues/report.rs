@@ -106,8 +106,8 @@ impl Queues {
             settled: self.store.dead_events,
             bytes: self.store.bytes,
             keys,
-            // `waiting` counts the held events. If no key is blocked, those can only be dead
-            // letters that are about to be stored.
+            // If no key is blocked, report no waiting events. Any held events are then dead letters
+            // that are about to be stored.
             waiting: if self.is_empty() {
                 0
             } else {
@@ -205,9 +205,9 @@ impl Queues {
             .collect();
         halting.sort_unstable_by_key(|event| event.number);
 
-        // A halting event is missing from the held events while it is being retried, but the relay
-        // must stay halted meanwhile. If that leaves the list empty, list instead the event that
-        // the cause of each such retry's group names.
+        // A retry takes its halting event out of `held`, but the relay must stay halted meanwhile.
+        // So if the list is empty, find those retries. Each belongs to a group, whose cause names
+        // an event to list.
         if halting.is_empty() {
             let retried = self
                 .probes()
@@ -375,8 +375,8 @@ fn describe_group(
     }
 }
 
-/// The fix to show for a failure. It is `None` if no fix is known, and the event is at fault itself
-/// or matches no route (`may_skip`). The status then suggests skipping the event.
+/// The fix to show for a failure. Without a known fix, this returns `None` if [`may_skip`] allows
+/// skipping the event, which the status then suggests.
 fn fix_for(failure: &Failure) -> Option<String> {
     match failure.known_fix() {
         Some(known_fix) => Some(known_fix.to_owned()),
@@ -517,8 +517,6 @@ mod tests {
         let dead_events = 9;
         let bytes = 900;
         queues.store.set_usage(dead_events, bytes);
-        // There are no groups, so the callbacks for a sink's name and reachability are never
-        // called.
         let status = queues.report(|_| String::new(), |_| true, now);
         // The dead letters count for 9 of the 10 events that the store may hold.
         let used_fraction = status.fill_ratio();

@@ -1,5 +1,5 @@
-//! Tests what the status of one instance says about the others. The test helper `diagnosed` fills
-//! in a status's problems and its list of what needs attention, as a running relay does.
+//! Tests what the status of one instance says about the others. The helper `diagnosed` fills in a
+//! status's `problems` and `attention`.
 
 use super::*;
 use crate::relay::report::state::{ObstacleStatus, RelayStatus};
@@ -29,7 +29,7 @@ fn standby() -> StatusSnapshot {
     status("b", State::Standby { holder: "pid 7".to_owned() }, /* is_active */ false)
 }
 
-/// Returns the short output of `pgoutbox status`, without an earlier status to compute rates from.
+/// Returns the short output of `pgoutbox status`, without rates.
 fn text_of(status: &StatusSnapshot) -> String {
     Vec::from_iter(short_status_lines(status, None).into_iter().map(|line| line.text)).join("\n")
 }
@@ -49,6 +49,7 @@ fn a_standby_shows_the_problems_of_the_active_instance_but_does_not_count_them()
 
     let standby =
         StatusSnapshot { active: serde_json::from_value(stored).unwrap(), ..standby() }.diagnosed();
+    // `problems` has only an instance's own problems.
     assert!(standby.problems.is_empty());
     let kinds = Vec::from_iter(standby.attention.iter().map(|entry| entry.kind));
     assert_eq!(kinds, [Some(ProblemKind::Parked), Some(ProblemKind::DeadEvents)]);
@@ -84,8 +85,7 @@ fn another_configuration_is_a_warning_but_no_problem() {
     assert_eq!(status.attention_in(Section::Warnings).count(), 1);
     assert_eq!(Headline::of(&status).tone, Tone::Good);
 
-    // The short and the full output of `pgoutbox status` each give the warning once, and also
-    // mention the difference in their `state` line.
+    // The short and the full output each warn once, and mention the difference in `state`.
     for lines in [short_status_lines(&status, None), status_lines(&status, None)] {
         let state = lines.iter().find(|line| line.label == Some("state")).unwrap();
         assert_eq!(state.text, "standby; the instances' configurations differ");
@@ -114,6 +114,7 @@ fn each_listed_instance_has_a_description() {
     );
 }
 
+/// A rollout asks `/readyz?rollout` whether an instance can replace another.
 #[test]
 fn a_rollout_accepts_a_blocked_active_instance_but_no_worse_one() {
     let blocked = || State::Blocked { reason: "outage".to_owned() };

@@ -1,10 +1,9 @@
 //! Tests how `ProducerHealth` judges stalled partitions and failed lookups, and when it requests
 //! new producers.
 //!
-//! `on_stall` takes a partition's leader, how long the partition has waited, and the time. The
-//! tests' times are chosen around `STALL_TIMEOUT` and `PROGRESS_TIMEOUT`. They also call
-//! `on_window_full`, to show that not even a full window replaces the producers of a leader that
-//! does not hang.
+//! `on_stall` takes a partition's leader, how long the partition has waited, and the time.
+//! `on_window_full` hastens the replacement of the producers, but must do so only if a leader
+//! hangs.
 
 use super::*;
 
@@ -77,7 +76,7 @@ fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
         });
         assert_eq!(replaced_at, Some(timeout));
 
-        // The old stall does not count against the new producers.
+        // The old stall does not count against the new producers, which start without suspects.
         let events_of_rejected_batches = 0;
         health.on_replaced(events_of_rejected_batches, at(60));
         health.on_window_full(at(99));

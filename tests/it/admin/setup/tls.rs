@@ -1,6 +1,4 @@
 //! Tests that `sslmode` has the same meaning as in libpq, for both SQL and replication connections.
-//!
-//! `Database::create` uses the shared test server, which has no TLS.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -130,6 +128,7 @@ async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
 }
 
 async fn a_server_without_tls_is_refused_unless_tls_is_only_preferred(server: Server) {
+    // The shared test server has no TLS.
     let database = Database::create(server, "plain").await;
     init(&database, &stdout_settings(&database), &["--create-table"]).await;
     let preferred = check(&settings_with_url(&database, "127.0.0.1", "sslmode=prefer")).await;

@@ -30,7 +30,8 @@ on_postgres!(
 );
 
 async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
-    let outbox = Outbox::create_with_ddl(server, "", "PARTITION BY RANGE (id)").await;
+    let outbox =
+        Outbox::create_with_ddl(server, /* extra_columns */ "", "PARTITION BY RANGE (id)").await;
     outbox.run_sql("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100)").await;
     outbox.init().await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
@@ -307,8 +308,8 @@ async fn column_conversions_keep_the_audit_or_move_the_receipt_horizon(server: S
     // until it has a new receipt horizon.
     outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamptz(3)").await;
     outbox.assert_exit_and_output("audit", 0, &["is not audited"]);
-    // The started relay sets that horizon. The audit must then report a creation time that has no
-    // time zone.
+    // Remove the column's time zone too, and start a relay, which sets the new horizon. The audit
+    // must then report the missing time zone.
     outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamp").await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.assert_exit_and_output("audit", 0, &["has no time zone"]);

@@ -119,9 +119,9 @@ impl JobRun {
     fn phase_step(&mut self, incomplete_list: &IncompleteList, now: Instant) -> ResendStep {
         let job = self.range.job();
         let oid = self.range.table_oid().unwrap_or_default();
-        // A resend must not overtake rows that still await their first delivery. A job with
-        // `--only` waits for them in `ListRows`. Any other job waits in `FindKeys`. A canceled job
-        // does not wait for this *backlog*, and the sabotage makes every job ignore it.
+        // A resend must not overtake the *backlog*, the rows that still await their first delivery.
+        // A job normally waits for them in `FindKeys`. With `--only`, which omits the later events
+        // of the selected keys, it waits in `ListRows`. A canceled job does not wait.
         let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
         match &mut self.phase {
             JobPhase::Describe => ResendStep::Describe(self.range.stored_form().into()),
@@ -138,7 +138,6 @@ impl JobRun {
                 // query must find their rows. It waits for their transactions,
                 // because a slot can stream a commit before queries see it.
                 let mut xids = watched.recent_xids.clone();
-                // This sabotage omits the wait, so that the list can miss a key's newest rows.
                 if sabotage::active(Fault::ListBeforeVisible) {
                     xids.clear();
                 }
@@ -155,24 +154,21 @@ impl JobRun {
                     return ResendStep::Wait(timers.chain(batch.next_retry(now)).min());
                 };
 
-                // A key must be reserved before it is sent. One write reserves the keys for about
-                // one second of work. The sabotage omits that write, so that
-                // nothing shows after a crash which keys may be incomplete.
+                // A key must be reserved before it is sent, or nothing would show after a crash
+                // that it may be incomplete. One write reserves the keys for about one second of
+                // work, starting at `last.key`.
                 if let Some(last) = rows.last()
                     && !self.range.is_reserved(last.key)
                     && !sabotage::active(Fault::SendUnreserved)
                 {
                     let events_per_second =
                         (self.recent_events + rows.len()).min(self.pacing.rate());
-                    // Reserve as many keys from `last.key` on as have at most `events_per_second`
-                    // rows together.
                     let last_key_to_reserve = batch.last_key_within(last.key, events_per_second);
                     self.range.reserve(last_key_to_reserve);
                     return self.save_step(incomplete_list);
                 }
 
-                // These are the transactions of the noted live events. The read waits until queries
-                // see them, except with the sabotage.
+                // The read waits until queries see these transactions of the noted live events.
                 let mut xids = batch.begin_read(&rows);
                 if sabotage::active(Fault::ReadBeforeVisible) {
                     xids.clear();

@@ -1,6 +1,6 @@
-//! Tracks the transmitted events that one sink's dispatcher no longer awaits, so that a pause can
-//! wait for them or warn about them. Such an event is *abandoned* while the sink's client still has
-//! it, and *given up* once only the broker may have it.
+//! Tracks the events that a sink has accepted, but whose outcome its dispatcher no longer awaits. A
+//! pause waits for them, or warns that they may still arrive. Such an event is *abandoned* while
+//! the sink's client still has it, and *given up* once only the broker may have it.
 //!
 //! ```text
 //! in flight ── session ends, or skip ──▶ abandoned ── definite answer, or withdrawn unsent ──▶ forgotten
@@ -8,10 +8,10 @@
 //!     └─── reset, or failure in doubt ───────┴──▶ given up ── any acknowledgement outside a pause ──▶ forgotten
 //! ```
 //!
-//! No report will ever say what became of a given-up event. When the broker acknowledges any other
-//! event, it is working again, so the given-up events are assumed to have arrived or been lost, and
-//! a later pause need not warn about them. During a pause they stay counted, because they may have
-//! arrived after it began, which is what the warning is about.
+//! No report will ever say what became of a given-up event. Once the broker acknowledges any other
+//! event, it works again, so the given-up events are assumed to have arrived or been lost. During a
+//! pause they stay counted, because the operator must learn that they may have arrived after it
+//! began.
 //!
 //! This module counts the events that may *still* arrive.
 //! [`InDoubtEvents`](crate::relay::core::doubts::InDoubtEvents) cannot serve for that, because it
