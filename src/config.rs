@@ -357,8 +357,8 @@ impl Config {
         let base_dir = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
         let context = ParseContext::new(env, read, base_dir);
         let config = yaml::parse(text, &context).and_then(|root| root::parse_config(&root));
-        // A likely mistake in the rejected value adds its correction to the error. After a
-        // successful parse, the likely mistakes become warnings.
+        // The parser collects likely mistakes, such as `$NAME` without braces. If it fails on such
+        // a value, the error suggests the correction. If it succeeds, they become warnings.
         let config = config
             .map_err(|error| context.mistakes.append_correction(error).in_file(file.as_deref()))?;
         let likely_mistakes = context.mistakes.take_warnings();

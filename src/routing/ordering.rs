@@ -28,7 +28,6 @@ pub struct KeyExtractor {
     parts: Vec<PartSource>,
 }
 
-/// Where one part of the ordering key comes from.
 #[derive(Debug)]
 struct PartSource {
     /// `None` if the table does not provide this role. The part is then always NULL.
@@ -159,9 +158,9 @@ pub struct KeyPart {
 }
 
 impl KeyColumns {
-    /// Returns a text for the column at `index` from which the key parts `values` would be
-    /// extracted. `values` has one entry for each of `self.parts`. A resend uses this to build
-    /// a stand-in row when its query has selected only those parts.
+    /// Rebuilds the text of the column at `index` from a key's `values`, which has one entry for
+    /// each of `self.parts`. A resend uses this to build a stand-in row when its query has selected
+    /// only those parts.
     ///
     /// If the key uses JSON members of the column, the result is an object with only those members.
     /// Returns `None`, for NULL, if the key does not use the column.
@@ -214,7 +213,6 @@ fn read_part<'r>(
     source.as_ref().map_or(Ok(None), |source| row.text(source))
 }
 
-/// Feeds one key part to `hasher`, after a tag that is 0 for NULL and 1 for a value.
 fn hash_part(hasher: &mut impl Hasher, value: Option<&[u8]>) {
     let Some(value) = value else {
         hasher.write_u8(0);

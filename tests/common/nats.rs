@@ -94,7 +94,6 @@ impl Streams {
         for seq in first_seq..=last_seq {
             let answer = self.api(&format!("MSG.GET.{stream}"), json!({"seq": seq})).await;
             let field = |name: &str| answer["message"][name].as_str().unwrap_or_default();
-            // The API encodes the headers and the body in base64.
             let headers = String::from_utf8(STANDARD.decode(field("hdrs")).unwrap()).unwrap();
             let headers = headers
                 .lines()

@@ -25,18 +25,16 @@
 //! | `ReadTable(n)` | Starts a backfill of up to n unconfirmed events |
 //! | `Reconfigure(edit)` | Restarts with a changed configuration. Repeating an edit undoes it |
 //!
-//! A *queue* is the held and parked events of one key, and a *load* reads parked events back from
-//! the store. With `Refused("halt")`, rejected events stay in memory, and the store has only a
-//! *copy* for operators. `OnUnmatched` is the policy for events without a route. A *row* is an
-//! event's row in the store.
+//! A *load* reads parked events back from the store, and a *row* is an event's row there.
+//! `OnUnmatched` is the policy for events without a route. The other terms, such as *queue*, *copy*
+//! and *live*, are those of `relay::core`.
 //!
 //! Among the settings, `SmallWindow` holds 4 events, `SmallStore` holds 3, and `AttemptLimit`
 //! allows 2 attempts. `Webhook` puts a webhook in RabbitMQ's place, `Registry` adds a schema
 //! registry, and `ResendDuringBacklog` lets a resend start before the relay catches up. `Receipts`
 //! makes the store keep receipts, and `DeadLetterTopic` sends rejected events to a dead-letter
 //! topic. `HaltingRoute(topic)` gives one route the policy `halt`. The reply to a skip must *warn*
-//! the operator if a broker may have the event. A *live* event is one that does not come from a
-//! resend.
+//! the operator if a broker may have the event.
 
 #![allow(clippy::enum_glob_use, reason = "histories are pasted as the simulation prints them")]
 
@@ -51,8 +49,7 @@ use crate::actions::{
 };
 use crate::world;
 
-/// Runs a history, ends all faults, and lets the relay finish its work. Panics if any guarantee is
-/// violated.
+/// Runs a history and its drain. Panics if any guarantee is violated.
 #[track_caller]
 pub fn replay(settings: &[Setting], actions: &[Action]) {
     world::run_verbose(&History { settings: settings.to_vec(), actions: actions.to_vec() })
@@ -169,6 +166,8 @@ fn a_queued_event_does_not_overtake_one_held_by_a_resend() {
     ]);
 }
 
+/// After a restart, stored events wait until the source has read past them. Halted events fill the
+/// window meanwhile, so the relay must still retry those.
 #[test]
 #[rustfmt::skip]
 fn a_stored_queue_that_waits_for_the_stream_does_not_block_halted_ones() {
@@ -309,6 +308,8 @@ fn a_request_does_not_repeat_a_retry_in_flight() {
     ]);
 }
 
+/// A backfill cannot end until its halted event is retried. Parked keys wait for that end, so they
+/// must not use up the retries.
 #[test]
 #[rustfmt::skip]
 fn parked_queues_do_not_starve_the_retries_of_a_halted_table_read() {

@@ -160,9 +160,9 @@ impl Dispatch {
         self.sinks().any(|dispatcher| dispatcher.sink.has_new_lanes())
     }
 
-    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. A sink must
-    /// not forget a topic that was used within that time, because its events would be sent again if
-    /// the session ended.
+    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. The Kafka sink
+    /// does not count that time towards retiring an idle topic. A retired topic adopts a new
+    /// partition count at once, so a restart could redeliver old events behind newer ones.
     pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_unconfirmed_age(age);

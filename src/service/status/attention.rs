@@ -321,6 +321,7 @@ impl AttentionList {
         }
     }
 
+    /// Warns of each instance whose configuration differs from this one's.
     fn add_other_configurations(&mut self, instances: &[InstanceStatus]) {
         for other in instances.iter().filter(|it| it.has_same_config == Some(false)) {
             let cause =

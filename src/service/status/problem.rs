@@ -66,7 +66,7 @@ pub enum ProblemKind {
     Resharding,
     /// Receipts could not be written, so the audit cannot check their rows.
     ReceiptsDiscarded,
-    /// Retention keeps rows that have expired.
+    /// Retention has not deleted rows that have expired.
     Retention,
     /// The latest reload was refused, so the relay runs with an earlier configuration.
     ReloadRefused,
@@ -177,13 +177,12 @@ impl ProblemTracker {
     /// Returns the problems in `status`, the most severe first. A problem that persists keeps its
     /// earliest start time.
     pub fn update(&self, status: &StatusSnapshot) -> Vec<Problem> {
-        // The diagnosis finds the problems that the relay's status and the latest sample of the
-        // database show directly.
         let diagnosis = Diagnosis::of(&status.relay, &status.monitor, status.reload);
         // Each firing alert is attached to the problem that causes it, or else becomes a problem of
         // its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
         for problem in &mut problems {
+            // A standby's own fault only keeps it from taking over, and does not stop delivery.
             causes::limit_effect_to_this_instance(problem, status);
         }
         problems.extend(causes::retention_problem(status));

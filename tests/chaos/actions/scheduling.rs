@@ -117,8 +117,6 @@ impl Walk<'_> {
         let is_not_due_yet =
             self.events[number].due.is_none_or(|due| OffsetDateTime::now_utc() < due);
         if !is_changed && is_not_due_yet {
-            // `fail_if_any` fails for any nonempty list of (relay, event) pairs, and adds the
-            // events' histories to the error.
             self.fail_if_any(
                 "early: a row left the schedule before its time",
                 &[(REPORTED_RELAY, number)],

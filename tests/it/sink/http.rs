@@ -227,9 +227,9 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     server.respond_with(|it| if event_number_in(&it.body) < 20 { 404 } else { 204 });
     let mut relay = Relay::streaming(&outbox.settings).await;
-    // The events 0 to 19 have different keys, and all fail. The aim is to make the relay conclude
-    // that the whole path is broken. A failure counts as evidence for that conclusion only
-    // while no other event is in flight, so insert the first five one at a time.
+    // The events 0 to 19 have different keys, and all fail, so that the whole path looks broken.
+    // The relay must still try the healthy key. A failure counts against the path only while no
+    // other event is in flight, so insert the first five one at a time.
     for n in 0..5 {
         outbox.insert_many(n..n + 1).await;
         relay

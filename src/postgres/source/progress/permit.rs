@@ -64,7 +64,8 @@ pub(super) struct StableCatalog {
     /// The transactions from this ID on began within the period.
     pub(super) first_xid: u64,
     /// Whether a partition, or a table that matches a pattern, could be created and dropped
-    /// unnoticed between two checks.
+    /// unnoticed between two checks. If so, a late check ends the period, and a large transaction
+    /// that rolls back a savepoint is read again.
     pub(super) can_hide_changes: bool,
 }
 
@@ -86,9 +87,10 @@ pub struct Permit {
     /// The WAL position just after the last write that changed the stored list of tables or their
     /// pins.
     ///
-    /// A position before the barrier is reported to the slot only once it is stored. Otherwise a
-    /// failover could keep the slot's position but lose that write, and with it the pin which
-    /// records that the slot has missed rows of a table.
+    /// The reader may report a position before the barrier only once that position is in the stored
+    /// state. Otherwise a failover could keep the slot's position but lose the write, and with it
+    /// the record that the slot has missed rows. A later position is safe, because a server that
+    /// has reached it also has the write.
     pub(super) barrier: Lsn,
     /// Whether the stored state currently cannot be written. The barrier is then ignored, because
     /// waiting for a write would keep the slot from releasing any WAL.
@@ -103,19 +105,18 @@ pub struct Permit {
     /// The value of [`StreamReport::reconnects`] for which a check has verified that no other
     /// client moved the slot while the reader was disconnected.
     pub(super) verified_reconnects: u32,
-    /// Allows a reader that has fallen back to protocol 1 to return to protocol 2. The permission
-    /// holds only while [`StreamReport::reconnects`] equals this value, so that it does not
-    /// also end a later fallback.
+    /// Lets the reader return to protocol 2 after a [fallback](super::protocol) to protocol 1. The
+    /// value identifies that fallback by its [`StreamReport::reconnects`], so that the permission
+    /// cannot also end a later one.
     pub(super) end_fallback_at_reconnects: Option<u32>,
     /// The OIDs of the relations whose rows wait at the gate until the session ends, for example
     /// for a backfill.
     pub(super) held: BTreeSet<u32>,
     /// The held relations whose backfill waits for the events of a table that they have replaced.
     pub(super) waiting_successors: BTreeSet<u32>,
-    /// The OIDs of the watched relations.
     pub(super) watched: BTreeSet<u32>,
-    /// The latest backfill of each relation, by OID, for as long as the slot may stream its rows
-    /// again.
+    /// Lets the reader notice a streamed row that would rewind its key. A backfilled relation has
+    /// an entry, by OID, for as long as the slot may stream its rows again.
     pub(super) closed_gaps: BTreeMap<u32, GapWatch>,
     /// The problem that delays the backfill of a held relation.
     pub(super) backfill_delay: Option<Failure>,

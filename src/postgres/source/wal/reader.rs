@@ -5,9 +5,8 @@
 //! sends the status updates that report the confirmed position and keep the connection alive. It
 //! also shares its positions with the guard, and obeys the guard's permit.
 //!
-//! The reader's `progress` is its `StreamState`, which applies the permit, decides which position
-//! may be confirmed, and knows the current protocol. Its `feedback` schedules the status updates
-//! and times the server's replies. Its `link` is the state that it shares with the guard.
+//! The reader's `progress` applies that permit, decides which position may be confirmed, and knows
+//! the current protocol.
 //!
 //! The child modules hold the other methods of [`Reader`]:
 //!
@@ -65,7 +64,6 @@ const MAX_CHANGES_AWAITING_COMMIT: usize = 16;
 /// Each try takes up to a tick.
 const FINAL_SEND_ATTEMPTS: u32 = 10;
 
-/// The reader's ends of its channels.
 #[derive(Debug)]
 pub(super) struct Channels {
     pub(super) changes: mpsc::Sender<Batch>,
@@ -106,8 +104,8 @@ pub(super) struct Reader {
     /// Rate limits for the warnings about ignored changes, by relation OID (0 for logical
     /// messages) and operation.
     warnings: HashMap<(u32, &'static str), LogLimit>,
-    /// Whether the reader must read nothing more in this session. It still keeps the connection
-    /// alive.
+    /// Whether reading is over for this session, because of a `Change::Halt`, the end of a drain or
+    /// a stop request. The reader still keeps the connection alive.
     halted: bool,
     /// While reading is paused, this is when the pause began or the connection was last tested.
     paused_since: Option<Instant>,
@@ -281,7 +279,6 @@ impl Reader {
         }
     }
 
-    /// Shares the reader's positions with the guard, and updates the protocol metrics.
     fn share_report(&mut self) {
         self.channels.link.share_report(&mut self.progress);
         self.update_protocol_metrics();
@@ -428,14 +425,12 @@ impl Reader {
         }
     }
 
-    /// Blocks until `ready` completes or a tick has passed.
     fn wait_up_to_tick(&self, ready: impl Future<Output = ()>) {
         let timed = async { tokio::time::timeout(TICK, ready).await };
         // The caller checks its condition again in either case.
         drop(self.channels.runtime.block_on(timed));
     }
 
-    /// Waits up to a tick for a stop request.
     fn wait_for_stop_request(&mut self) {
         let mut stop_request = self.channels.stop_request.clone();
         self.wait_up_to_tick(async move { drop(stop_request.changed().await) });

@@ -130,7 +130,6 @@ proptest! {
         let unknown_oid = TABLE_COUNT;
         prop_assert_eq!(state.progress(unknown_oid), Progress::default());
 
-        // The state survives a round trip through JSON.
         let stored = serde_json::to_string(&(&state.checkpoint, &*state.registry)).unwrap();
         let (checkpoint, registry) = serde_json::from_str(&stored).unwrap();
         prop_assert_eq!(State { checkpoint, registry: Arc::new(registry) }, state);

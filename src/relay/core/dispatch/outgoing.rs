@@ -61,9 +61,7 @@ pub struct SinkDispatcher {
     order: DeliveryQueue<Unsettled>,
     /// The sink had no room for an event, and has not reported since that it has room again.
     is_sink_full: bool,
-    /// Enforces the setting `max_rate`, if it is set.
     rate_limiter: Option<RateLimiter>,
-    /// The rate limiter is delaying an event.
     is_rate_limited: bool,
     batching: Option<Batching>,
     blocked: BlockedDestinations,
@@ -198,8 +196,8 @@ impl SinkDispatcher {
     }
 
     /// If the broker is unreachable, removes all unsent events and returns them with the sink's
-    /// failure. The client is told to withdraw the events in flight, which a later call then
-    /// returns.
+    /// failure. It also tells the client to withdraw the events in flight. Those come back later,
+    /// so the caller must call this method again to get them.
     pub fn evict_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
         let failure = self.blocked.sink_failure()?.clone();
         self.sink.withdraw_all();
@@ -425,7 +423,6 @@ impl SinkDispatcher {
     /// how long events may wait to form larger batches.
     pub fn dispatch(&mut self, load: Load, now: Instant) {
         self.order.resume_due_lanes(now);
-        // Report how many rejections were left out of the log.
         if let Some(events) = self.rejection_log.take_suppressed(now) {
             warn!(sink = self.name, events, "more events were rejected and will be retried");
         }
@@ -471,9 +468,9 @@ impl SinkDispatcher {
         while let Some((id, _, Unsettled { event, origin, .. })) = self.order.peek_ready() {
             let lane = None; // A sink with request slots has no partition breakers.
             let is_retry = origin.retry().is_some();
-            // An event that has failed only once, and that is retried within its lane rather than
-            // by parking (`is_retry`), does not count as a key probe. It joins an ordinary batch,
-            // because there are few key probes at any time, so their batches would be nearly empty.
+            // After its first failure, an event joins an ordinary batch, unless parking is retrying
+            // it. Key probes get batches of their own, which would be nearly empty, because there
+            // are few key probes at any time.
             let joins_ordinary_batch = slots.batch_size() > 1
                 && !is_retry
                 && self.order.get(id).is_some_and(|delivery| delivery.failed_attempts == 1);

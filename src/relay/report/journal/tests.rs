@@ -1,6 +1,6 @@
 //! Tests that the journal stays bounded and keeps the newest entries.
 //!
-//! The journal's entries have sequence numbers, and asking for those after 0 returns all of them.
+//! Asking for the entries after number 0 returns all of them.
 
 use std::sync::Arc;
 
@@ -108,7 +108,6 @@ fn merging_chart_points_preserves_the_event_count_and_the_highest_p99() {
     for second in 0..200 {
         hour.push(point_at(second, 1, 0.1));
     }
-    // No points are merged yet, so there is one for each second.
     assert_eq!(hour.points().count(), 200, "a point a second at first");
 
     // Add one latency spike of 9 s, and then almost an hour of ordinary points. Whenever the

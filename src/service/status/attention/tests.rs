@@ -152,7 +152,6 @@ fn add_obstacle(
     failure
 }
 
-/// Disconnects and blocks the whole sink.
 fn add_outage(status: &mut StatusSnapshot, error: &str, fix: &str) -> ReportedFailure {
     let reason = error.to_owned();
     let fix = Some(fix.to_owned());

@@ -82,6 +82,8 @@ async fn a_successor_waits_while_the_replaced_table_is_unreadable(
     expect_equal(&run_wait(&fixture, "60s").status.code(), &Some(0))
 }
 
+/// An earlier release has moved on to the successor without sending event 1 of the replaced table.
+/// That event must not delay the successor.
 async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -99,10 +101,10 @@ async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
         .await;
     assert!(relay.terminate().await.success());
 
-    // Imitate an earlier release, which left the old table's rows unsent, and did not record in
-    // `is_superseded` that it had moved on to the successor. The column `resend` of the state row
-    // holds the registry. Its `epoch` must be the ID of the writing transaction, or the state would
-    // look restored.
+    // Imitate that release: leave event 1 unsent, and remove the flag `is_superseded`, which it did
+    // not write. The state row, `<slot>/state`, keeps the registry in the column `resend`. It keeps
+    // its writer's transaction ID in the column `epoch`, and a mismatch would make the state look
+    // restored from a dump.
     fixture.run_sql(&insert_event_sql("replaced", 1)).await;
     fixture
         .run_sql(
@@ -137,6 +139,7 @@ async fn the_status_shows_the_current_fix_of_a_suspended_table(
 
     let insert = insert_event_sql("outbox", 2);
     fixture.run_sql(&format!("{insert}; ALTER TABLE outbox DROP payload, ADD payload jsonb")).await;
+    // The fix suggests this entry for the setting `former_columns`, which accepts the lost value.
     wait_for_gap_fix(&mut relay, "payload: null").await;
     fixture.run_sql("ALTER TABLE outbox DROP aggregate_id, ADD aggregate_id text").await;
     wait_for_gap_fix(&mut relay, "aggregate_id: null").await;
@@ -164,8 +167,6 @@ fn run_wait(fixture: &Fixture, timeout: &str) -> Output {
     Relay::command(&fixture.settings, "wait", &["--timeout", timeout])
 }
 
-/// Waits until the fix of the first gap in the relay's status contains `text`, and returns that
-/// fix.
 async fn wait_for_gap_fix(relay: &mut Relay, text: &str) -> String {
     let status = relay
         .wait_status(text, |status| status["monitor"]["gaps"][0]["fix"].to_string().contains(text))

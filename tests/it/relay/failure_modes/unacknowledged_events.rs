@@ -18,7 +18,6 @@ on_postgres!(nothing_is_confirmed_until_the_broker_acknowledges_it);
 async fn nothing_is_confirmed_until_the_broker_acknowledges_it(server: Server) {
     let mut kafka = PrivateKafka::two_brokers_from_pool().await;
     let alerts = AlertWatcher::new().await;
-    // Alert on the metric `sinks_blocked`, with its default options.
     let rules = [("sinks_blocked", json!({}))];
     // By default, a relay parks an event that the broker rejects permanently, whereas `halting`
     // makes it halt. A lack of replicas is a temporary outage instead, so both relays must only
@@ -29,7 +28,6 @@ async fn nothing_is_confirmed_until_the_broker_acknowledges_it(server: Server) {
     })
     .await;
 
-    // Kill the broker with index 1, and wait until the cluster reports that one broker is left.
     kafka.kill(/* broker */ 1);
     kafka.wait_ready(/* broker count */ 1).await;
     default_relay.insert_and_assert_blocked().await;
@@ -96,8 +94,6 @@ impl Fixture {
         assert_eq!(http_status, 503);
         assert!(reason.contains(&topic), "{reason}");
 
-        // The slot must stay before the first event while the relay sends three more status
-        // updates.
         database
             .check_during_status_updates(/* count */ 3, async |_| {
                 let confirmed = database.confirmed().await.unwrap();

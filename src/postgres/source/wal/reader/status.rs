@@ -22,9 +22,9 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// How often the connection is tested while reading is paused. The first test waits this long too,
-/// because a failed test ends the session. After a shorter pause, the reader can thus still read
-/// the data that the server sent before it closed the connection.
+/// How often the connection is tested while reading is paused. A shorter pause has no test, because
+/// finding the connection closed ends the session, and discards the data that is still unread in
+/// the socket.
 const CONNECTION_TEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `request_reply` argument for a status update that the server need not answer.
