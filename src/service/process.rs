@@ -54,21 +54,19 @@ pub struct Service {
 /// The relay of a reloaded configuration, which has passed its checks and is ready to take over.
 struct PreparedRelay {
     relay: Relay<AnyBackend>,
-    /// The listener for its HTTP endpoint. It is `None` without an endpoint, or if the current one
-    /// occupies the address.
+    /// The listener for its HTTP endpoint. It is `None` if no endpoint is configured, or if the
+    /// running relay's endpoint occupies the address.
     listener: Option<TcpListener>,
     /// The certificate of its HTTP endpoint, or `None` for plain HTTP.
     certificate: Option<Arc<ServerCertificate>>,
-    /// The digest of its configuration file.
     file_digest: String,
 }
 
-/// The reason why a reload was refused.
+/// Why a reload was refused.
 struct Refusal {
     failure: Failure,
     /// The line of the configuration file that is at fault, if the parser named one.
     line: Option<u32>,
-    /// The digest of the configuration file, or `None` if it is unknown.
     file_digest: Option<String>,
 }
 
@@ -109,7 +107,7 @@ impl Service {
         control_requests: ControlReceiver,
     ) -> Result<(), Failure> {
         let outcome = Box::pin(self.run_relays(relay, control_requests)).await;
-        // Tell the relay's other instances that this process is about to exit.
+        // Tell the other instances that this process is about to exit.
         self.monitor.leave_instances().await;
         outcome
     }
@@ -314,8 +312,8 @@ async fn run_until_stop_or_reload(
                     reloads.request();
                 }
             },
-            // A request that arrives while this relay drains is left for its successor, whose
-            // configuration may have been read before the latest edit.
+            // While this relay drains, a reload request stays pending for the next relay. It is
+            // still needed, because the file may have been edited after it was read for that relay.
             () = reloads.wait_for_request(), if !is_draining => {
                 discard_reload(&mut pending_reload);
                 pending_reload = Some(start_reload());
@@ -363,8 +361,7 @@ fn stop_for_reload(running: &Config, next: &Config) -> StopRequest {
     }
 }
 
-/// Reads the configuration file again, and prepares its relay. `running` is the configuration of
-/// the current relay.
+/// Reads the configuration file again, and prepares its relay.
 async fn prepare_reload(
     running: Config,
     current_address: Option<SocketAddr>,

@@ -48,13 +48,12 @@ impl RelayClient {
         })
     }
 
-    /// Warns, with a countdown, if a request would reach a relay that may not be the configured
-    /// relay.
+    /// Warns, with a countdown, if a request would be sent to a relay that differs from the
+    /// configuration, for example in its name.
     pub(super) async fn warn_of_other_relay(&self, skips_countdown: bool) {
         let mut warnings = Vec::new();
         for peer in &self.peers {
-            // An unreachable or certainly wrong relay needs no warning, because the request itself
-            // will fail.
+            // A failed check needs no warning, because the request itself will fail.
             if let Ok(status) = self.checked_status(peer).await {
                 warnings.extend(self.expected.mismatch_warning(&peer.url, &status));
             }
@@ -77,8 +76,8 @@ impl RelayClient {
         statuses
     }
 
-    /// Fetches `/status`, and returns `Value::Null` if the answer is not JSON. Fails if another
-    /// relay listens on the configured address.
+    /// Fetches `/status`, and returns `Value::Null` if the answer is not JSON. Fails if the relay
+    /// at the configured address has another slot or group, and so is certainly the wrong one.
     async fn checked_status(&self, peer: &RelayPeer) -> Result<Value, Failure> {
         let answer =
             peer.get("/status").await.map_err(|error| request_failure(&peer.url, error))?;
@@ -116,7 +115,6 @@ impl RelayClient {
         match failures.into_iter().next() {
             None => Ok(sum),
             Some(failure) if failed == shard_count => Err(failure),
-            // `while_doing` puts this text before the message of the first failure.
             Some(failure) => Err(failure.while_doing(&format!(
                 "{failed} of {shard_count} shards failed; the others applied the request to {}",
                 counted(sum.events, "event")

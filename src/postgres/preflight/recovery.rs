@@ -53,9 +53,8 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
 pub fn first_table_obstacle(view: &RelayView, role: &str) -> Option<String> {
     view.catalog.tables.values().find_map(|table| {
         // Adding an identity or transaction ID column rewrites the table, after which every old row
-        // can count as unprocessed. To detect a new column, the current attribute numbers
-        // are compared with the stored ones: `entry.order` for the identity column, which
-        // orders the events, and `entry.xid_column` for the transaction ID column.
+        // can count as unprocessed. A new column has another attribute number than the stored one,
+        // which for the identity column is `entry.order`.
         let stored_entry = view.stored.current_state().and_then(|state| state.entry(table.oid));
         let has_new_columns = stored_entry.is_some_and(|entry| {
             let has_new_identity_column = entry.order != table.order_attnum();
@@ -79,7 +78,6 @@ pub async fn obstacle(
     settings: &Settings,
     view: &RelayView,
 ) -> Result<Option<String>, Failure> {
-    // The members are the relays that form this relay's set of shards.
     let shards = Members::read(session, view.stored.set_name()).await?;
     let unfinished_reshard = shards.status().and_then(|status| status.unfinished_reshard());
     // This asks the other configured hosts whether they are primaries too. A `StandbySlot` is the
@@ -107,8 +105,7 @@ pub async fn recover(
     }
 
     let RelayView { mut state, catalog, .. } = view;
-    // The audit expects receipts only for the rows after a table's receipt horizon, so a table
-    // without a horizon gets the current time.
+    // A table without a receipt horizon gets one now, so that its new rows are audited.
     state.set_missing_receipt_horizons(current_receipt_horizon(session).await?, &catalog);
     state.recover_invalidated_slot(functions::wal_end(session).await?, Timestamp::now());
     // Taking ownership fences any session that is still running, so that it cannot overwrite the

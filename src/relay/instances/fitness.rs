@@ -5,14 +5,13 @@
 //! The reference is the active instance or, until that has a test result, each standby that has
 //! passed. A fault is *shared* if the references have it too.
 //!
-//! ```text
-//!  Untested ─ fault ─▶ NotYetCompared ─ is not shared ──────▶ Worse
-//!     │                     │                                  │ ▲
-//!     │ passes, or          │ passes, is shared,       passes, │ │ a reference lacks it both
-//!     │ takes over          │ or takes over       or is shared │ │ before and after a test
-//!     ▼                     ▼                                  ▼ │
-//!     └──────────────────────────── Fit ─────────────────────────┘
-//! ```
+//! | From | When | To |
+//! |---|---|---|
+//! | `Untested` | A test finds a fault | `NotYetCompared` |
+//! | `Untested`, `NotYetCompared` | The instance takes over | `Fit` |
+//! | `NotYetCompared` | A reference lacks the fault | `Worse` |
+//! | `Fit`, but never passed | A reference lacks the fault both before and after a test | `Worse` |
+//! | Any | The instance passes, or all its faults are shared | `Fit` |
 
 use super::roster::InstanceEntry;
 
@@ -142,8 +141,8 @@ impl SinkTestHistory {
             Fitness::Untested | Fitness::NotYetCompared(_) => {
                 others.iter().any(|other| other.config_digest != config_digest)
             }
-            // A worse instance yields, unless it has run a session before and no other instance is
-            // listed.
+            // An instance that was already left to deliver alone reconnects without delay. Any
+            // other worse instance waits for a while, even if the roster is empty at the moment.
             Fitness::Worse(_) => !self.has_run_session || !others.is_empty(),
         }
     }
@@ -208,7 +207,7 @@ mod tests {
         history.reconsider(&[]);
         assert!(history.must_yield(CONFIG, &[]));
 
-        // Once it has run a session, it no longer yields while no other instance is listed.
+        // Once it has delivered alone, it no longer yields.
         history.record_session();
         assert!(matches!(history.fitness, Fitness::Worse(_)));
         assert!(!history.must_yield(CONFIG, &[]));

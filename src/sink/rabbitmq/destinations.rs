@@ -14,7 +14,7 @@
 //!
 //! A publish probe shows whether a message or destination is really at fault. It also
 //! [creates](super::create) a missing destination, if that is configured. Each exchange and
-//! destination has a [*gate*](Gates), which is open unless it fails or is suspected of that.
+//! destination has a [gate](Gates), which keeps messages away from it while it may be failing.
 //!
 //! This module does no I/O, and the caller supplies the time.
 
@@ -259,8 +259,6 @@ impl Destinations {
         outcome
     }
 
-    /// Opens a destination's gate. While any other destination is unresponsive, this one is also
-    /// kept in `responsive_destinations`.
     fn mark_responsive(&mut self, envelope: &Envelope) {
         let name = destination_name(envelope);
         self.unresponsive.open(&name);
@@ -277,8 +275,6 @@ impl Destinations {
     }
 }
 
-/// Combines the exchange and the routing key into the name used in `unresponsive` and
-/// `responsive_destinations`.
 fn destination_name(envelope: &Envelope) -> Arc<str> {
     let Envelope { exchange, routing_key, .. } = envelope;
     let exchange = Arc::clone(exchange);
@@ -448,8 +444,8 @@ mod tests {
             destinations.decide(DeliveryId(id), &envelope_to("k"), MAY_PROBE, now)
         };
 
-        // The reply code blames message 1 or 2, but not 3, which was not in flight. Probing message
-        // 1 resolves only that one.
+        // The reply code blames message 1 or 2, but not 3, which was not "out", that is, in flight.
+        // Probing message 1 resolves only that one.
         let is_about_message = true;
         destinations.on_channel_closed(is_about_message, &[sent(1), sent(2)], now);
         assert!(matches!(decision(&destinations, 1), PublishDecision::Probe(0)));

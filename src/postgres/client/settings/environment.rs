@@ -81,8 +81,8 @@ fn check_conflicts<'a>(
             "a certificate revocation list requires a CA file"
         }
         "sslcrl" | "sslcrldir" if !Path::new(text).exists() => "the path does not exist",
-        // `sslrootcert=system` changes the default mode from `prefer` to `verify-full`, which never
-        // falls back to plaintext.
+        // A maximum of TLS 1.2 is unsafe with `prefer`, which falls back to plaintext.
+        // `sslrootcert=system` removes that risk, because it changes the default to `verify-full`.
         "ssl_max_protocol_version" if is_version(Some(text), "TLSv1.2") => {
             if is_version(value("ssl_min_protocol_version"), "TLSv1.3") {
                 "it is below `ssl_min_protocol_version`"

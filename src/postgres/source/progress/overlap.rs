@@ -22,9 +22,9 @@ const RECORD_ALIGNMENT_BYTES: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
 pub struct BackfillOverlap {
-    /// The events that were delivered or parked.
+    /// The events that were settled by being delivered or parked.
     settled: Digests,
-    /// The events that were skipped or became dead letters.
+    /// The other settled events, which were skipped or became dead letters.
     discarded: Digests,
     /// The overlap ends at this position. It is zero if there is no overlap.
     pub(super) until: Lsn,
@@ -35,14 +35,14 @@ impl BackfillOverlap {
         Self { settled, discarded: Digests::default(), until }
     }
 
-    /// Adds an event from `pgoutbox.parked`. It is already settled, so it belongs to the overlap if
-    /// the slot streams its row too. Call this for each stored event whose place precedes the start
-    /// of this session's stream, in the order of their places.
+    /// Adds an event from `pgoutbox.parked`, so that it is recognized if the slot streams its row
+    /// too. Call this for each stored event whose place precedes the start of this session's
+    /// stream, in the order of their places.
     ///
-    /// `repeated_keys` collects the hashes of the keys whose last parked event came from the stream
-    /// rather than a backfill. That event has yet to be delivered, and may be older than events
-    /// of its key that the backfill has sent. The key's later events must therefore be sent
-    /// again instead of being suppressed, so that the key ends on its newest event.
+    /// `repeated_keys` collects the hashes of the keys whose streamed events must not be
+    /// suppressed. These are the keys whose last parked event came from the stream. For example,
+    /// the backfill has sent event 2, and the stream has then parked the older event 1. Event 2
+    /// must be sent again after event 1, so that the key ends on its newest event.
     pub fn add_stored(&mut self, stored: &ParkedEvent, repeated_keys: &mut HashSet<u64>) {
         let digest = digest(&stored.event);
         let shape = &stored.event.shape;
@@ -100,10 +100,9 @@ impl BackfillOverlap {
     }
 }
 
-/// Lets the reader notice when it is about to rewind a key, by sending a row that is no newer than
-/// its table's latest backfill. Before such a row is sent, the stored state must record a higher
-/// [`GapStage`]: `Rewound` if the slot will also send the key's later rows, or `MustRepeat` if the
-/// slot may lack them, so that the backfill must be repeated.
+/// Lets the reader notice a streamed row that was committed before the snapshot of its table's
+/// latest backfill. Such a row can rewind its key, so the stored state must record that as a
+/// [`GapStage`] before the row is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GapWatch {
     pub(super) oid: u32,
@@ -138,9 +137,9 @@ impl GapWatch {
     /// Returns the stage to store before a row of transaction `xid` is sent, or `None` if the
     /// stored stage suffices.
     pub(super) fn next_stage(&self, xid: u64) -> Option<GapStage> {
-        // The slot has no rows from the time when the table was missing from the publication. A
-        // streamed row from before the table was added again must therefore precede that
-        // gap. The sabotage ignores this case, so that a key can end on an old event.
+        // A row from before the table was published again requires a repeat of the backfill. The
+        // later rows of its key may have been written while the table was unpublished, so the slot
+        // would never send them. The sabotage ignores this, so that a key can end on an old event.
         let predates_gap = self.closed_by.is_some_and(|closed_by| xid <= closed_by);
         let stage = if predates_gap && !sabotage::active(Fault::NeverRepeatBackfill) {
             GapStage::MustRepeat

@@ -2,6 +2,10 @@
 //! and reloads.
 //!
 //! `readings.relay.parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
+//!
+//! Rules on the number of parked events or keys ignore those that wait for a paused sink
+//! ([`parked_without_pauses`]). Rules on disk space and the parking limits count them, because a
+//! pause does not make those harmless. A *handover* here is a takeover by another instance.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
@@ -96,8 +100,7 @@ pub(super) const DEAD_EVENTS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::DeadEvents], "consumers do not get these events"),
 };
 
-/// Counts the events that are held in memory, because they or an earlier event of their key were
-/// rejected.
+/// Counts the events that are held in memory.
 pub(super) const WAITING_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.waiting as f64),
     value_for_rules: |readings, _| Some(parked_without_pauses(&readings.relay).waiting as f64),
@@ -135,7 +138,6 @@ pub(super) const SECONDS_SINCE_CONFIRM: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.seconds_since_confirm),
     value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
-        // `stream_name` names what the relay reads, as in "slot `orders`".
         let slot = readings.relay.stream_name();
         let position = &readings.relay.confirmed;
         let headline = format!(
@@ -146,8 +148,6 @@ pub(super) const SECONDS_SINCE_CONFIRM: MetricDefinition = MetricDefinition {
     relation: Relation::DELAY,
 };
 
-/// Adds up `readings.failures`, which counts the last minute's failed deliveries for each sink and
-/// reason.
 pub(super) const FAILURES_PER_MINUTE: MetricDefinition = MetricDefinition {
     value: |readings| {
         // This uses `fold`, because `sum` returns -0 for an empty iterator of floats.

@@ -204,15 +204,16 @@ async fn a_row_filter_outlives_its_publication(mut fixture: Fixture) -> Scenario
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
+/// `pgoutbox recover --without` excludes event 1, which is still unprocessed. Neither the backfill
+/// that the command requests nor a later poll may send it.
 async fn an_excluded_row_stays_excluded(mut fixture: Fixture) -> ScenarioResult {
     fixture.poll_by_status_column().await;
     fixture.admin_command(&["init"]);
     fixture.insert_event(1).await;
     let id = fixture.sql.value("SELECT id FROM outbox").await.unwrap();
-    // `--without` excludes event 1 from the recovery's backfill. No later poll may send it either.
     fixture.admin_command(&["recover", "--without", &id]);
     let relay = fixture.start_relay().await;
-    // Wait until no table is pinned, which means that the recovery's backfill has ended.
+    // Wait until no table is pinned, which means that the backfill has ended.
     fixture.wait_for_stored_state("NOT registry @? '$.tables.*.pin'").await;
     fixture.insert_event(2).await;
     expect_first_deliveries(&relay, &[2]).await
@@ -234,6 +235,8 @@ async fn unprocessed_rows_come_first_after_the_fix_restores_the_polling_columns(
     fixture.run_sql(code_spans(&refusal.fix).first().unwrap()).await;
     fixture.insert_event(2).await;
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await?;
+    // The fix must warn of duplicates, because the old rows have NULL in the new `xid` column and
+    // no longer count as delivered.
     expect_equal(&refusal.fix.contains("sends its delivered rows again"), &true)
 }
 

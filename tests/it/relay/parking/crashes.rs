@@ -52,8 +52,7 @@ async fn a_crash_while_draining_loses_nothing(server: Server) {
         .await;
 }
 
-/// The relay dies when all of a key's parked events are delivered, just before it sends the key's
-/// new events directly.
+/// The relay dies when all of a key's parked events are delivered.
 async fn a_crash_before_a_key_resumes_direct_delivery_loses_nothing(server: Server) {
     Fixture::new(server, "return")
         .await
@@ -210,7 +209,7 @@ async fn parked_events_survive_a_postgres_failover() {
     judge_topics(&history, reader.read_to_end(), &fixture.topics).assert_newest_last();
 }
 
-/// An outbox with the topics `order` and `payment`, which a test can make reject events.
+/// An outbox with the topics `order` and `payment`.
 struct Fixture {
     settings: Settings,
     topics: Topics,
@@ -291,13 +290,11 @@ impl Fixture {
         assert_eq!(status.code(), None, "the relay exited instead of crashing: {status}");
     }
 
-    /// Stops `load`, lets a final relay deliver all remaining events, and asserts that the checker
-    /// finds no violation.
+    /// Stops `load`, lets a final relay deliver all remaining events, and checks the deliveries.
     async fn finish_and_check(&self, load: RunningWorkload) {
         self.stop_rejecting().await;
         let mut relay = Relay::streaming(&self.settings).await;
-        // The records are not needed. Reading them only delays the stop of the writers, which keep
-        // committing meanwhile beside the final relay.
+        // Let the writers run for a while beside the final relay. This read serves as the delay.
         Reader::new(&self.topics).read_to_end();
         let history = load.stop().await;
 

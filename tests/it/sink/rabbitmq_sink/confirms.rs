@@ -1,7 +1,4 @@
 //! Tests how the RabbitMQ sink handles publisher confirms, nacks and returned messages.
-//!
-//! `small_unless_soak` returns its second argument in the longer soak runs, and otherwise its
-//! first.
 
 use std::collections::BTreeMap;
 
@@ -219,7 +216,8 @@ async fn a_message_is_nacked_if_one_of_its_queues_is_full(version: RabbitVersion
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..4).map(|number| numbered_event("key", number, 1)));
     driver.run_until("nacks", |driver| driver.returned_count("nack") >= 3).await;
-    assert!(driver.acked.len() <= 2, "more than one event beyond the queue's limit was acked");
+    // One message fits into `full`. The assertion tolerates one more.
+    assert!(driver.acked.len() <= 2, "the full queue has accepted too many events");
 
     let mut reader = RabbitReader::new(&rabbit, &["full", "roomy"]).await;
     driver.run_until_settled().await;
