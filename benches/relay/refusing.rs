@@ -4,8 +4,6 @@
 //! An event is *rejectable* if the broker rejects it while that fault is active. Each payload has
 //! the event's `key` and its number `n`, by which a consumer checks that nothing is lost or
 //! reordered.
-//!
-//! `Rabbit` is a RabbitMQ virtual host.
 
 use serde_json::{Value, json};
 
@@ -25,8 +23,8 @@ pub(crate) const HEALTHY_DESTINATION: &str = "well";
 /// The aggregate type whose topic or queue can be made to reject everything.
 pub(crate) const FAULTY_DESTINATION: &str = "ill";
 
-/// An SQL expression for a text above the size limit. Its digits are random, so that it cannot be
-/// compressed much.
+/// An SQL expression for a text that exceeds [`TOPIC_SIZE_LIMIT`]. Its digits are random, so that
+/// it cannot be compressed much.
 const OVERSIZED_TEXT_SQL: &str =
     "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 800))";
 const TOPIC_SIZE_LIMIT: [(&str, &str); 1] = [("max.message.bytes", "20000")];
@@ -38,7 +36,8 @@ pub(crate) enum RejectingDestination<'a> {
     /// All events go to the topic [`HEALTHY_DESTINATION`], which gets a size limit that the
     /// rejectable ones exceed.
     SizeLimitedTopic(Topics),
-    /// One of two queues becomes full, with the overflow policy `reject-publish`.
+    /// One of two queues in this RabbitMQ virtual host becomes full, with the overflow policy
+    /// `reject-publish`.
     FullQueue(Rabbit),
 }
 
@@ -86,7 +85,6 @@ impl<'a> RejectingDestination<'a> {
         }
     }
 
-    /// Starts or ends the fault.
     async fn set_rejecting(&self, is_rejecting: bool) {
         match self {
             Self::DeniedTopic(kafka, topics) => {
@@ -257,7 +255,6 @@ impl<'a> ParkingFixture<'a> {
         );
         wait_while_progressing(&format!("{end} to be confirmed"), async || {
             let confirmed = sql.lsn(&confirmed).await;
-            // The wait continues for as long as the value in `Err` keeps changing.
             if confirmed >= end { Ok(()) } else { Err(confirmed) }
         })
         .await;

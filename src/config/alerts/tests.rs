@@ -169,8 +169,8 @@ fn an_override_keeps_the_position_of_its_default_rule() {
     let mut expected = names(&parse("  {}").unwrap());
     expected.retain(|name| name != "PgoutboxSlotLagSeconds");
     expected.push("Ours".to_owned());
-    // The list in `alerts` has the new rule `Ours`, followed by `rules`, which overrides two
-    // defaults and disables a third. `format!` adds the outermost braces that `rules` lacks.
+    // The section adds the rule `Ours`, overrides two defaults, and disables a third. The variable
+    // `rules` lacks its first `{` and its last `}`, which `format!` adds.
     let rules =
         "halted: {for: 1s}}, {window_events: {for: 10m}}, {slot_lag_seconds: {enabled: false}";
     let alerts = format!("  rules: [{{halted: {{above: 0, name: Ours}}}}, {{{rules}}}]");

@@ -45,8 +45,6 @@ impl Source for PostgresSource {
         Health { needs_reopen: health.needs_reopen || uncompared.has_recovered(), ..health }
     }
 
-    /// Returns the time from which the core must stop sending, because another instance may have
-    /// taken over by then.
     fn owned_until(&self) -> Option<Now> {
         match self {
             Self::Wal(wal, _) => wal.owned_until(),
@@ -67,7 +65,6 @@ impl Source for PostgresSource {
         Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW)
     }
 
-    /// Waits until the reader has failed, and returns the reason.
     async fn ended(&mut self) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.ended().await,
@@ -84,6 +81,7 @@ impl Source for PostgresSource {
         }
     }
 
+    /// Takes or keeps the lease, so that no standby takes over before the next session starts.
     async fn keep_for_next_session(&mut self) {
         match self {
             Self::Wal(wal, _) => wal.take_lease().await,

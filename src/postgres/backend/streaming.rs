@@ -57,9 +57,9 @@ impl Postgres {
         // If the setback occurred at an unsendable row, and the slot is still before that row, this
         // session would fail there too, so it is not started.
         //
-        // There is one exception. `pgoutbox recover` can allow the relay to replace its slot after
-        // a failure before the LSN `replace_before`. The session must then run into the
-        // failure again, to trigger that replacement.
+        // The exception is a row whose commit precedes `replace_before`, which `pgoutbox recover`
+        // sets. The relay may then replace its slot, and the session must run into the failure
+        // again to trigger that.
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_retry_futile(report.slot.as_ref())
@@ -100,10 +100,10 @@ impl Postgres {
         }
 
         let mut source = config.source.clone();
-        // Streaming large transactions needs pgoutput protocol 2, and the session may later have to
-        // fall back to protocol 1. The session reconnects to do so, and needs a stored epoch to
-        // prove that nobody else has used the slot in between. Only a permanent slot with a newer
-        // state format than `V0` has an epoch.
+        // Large transactions are streamed only if the relay has a stored epoch, which requires a
+        // permanent slot and a newer state format than `V0`. Streaming them needs pgoutput protocol
+        // 2, and the session may have to reconnect to fall back to protocol 1. The epoch then
+        // proves that nobody else has used the slot in between.
         source.streams_large_transactions = source.streams_large_transactions
             && source.slot.is_some()
             && format != StateFormat::V0
@@ -252,8 +252,6 @@ impl Postgres {
             ),
         };
 
-        // Start the guard and, if a status column is configured, the task that marks the processed
-        // rows.
         wal.start_guard(session, owned_state);
         if let Some(epoch_holder) = epoch_holder
             && let Some(marker) = RowMarker::new(&self.settings, config, epoch_holder)
@@ -297,9 +295,9 @@ impl Postgres {
         let settled = self.overlap.digests.lock().iter().copied().collect();
         let mut overlap = BackfillOverlap::new(settled, overlap_until);
         if start.lsn() < overlap_until {
-            // The backfill may also have parked events, so those in the parking table are added to
-            // the overlap. `repeated_keys` collects the keys whose duplicates the core
-            // must send anyway, because omitting them could leave an older event as the key's last.
+            // The core suppresses the events of the overlap, which must include those that the
+            // backfill has parked. It does not suppress those of `repeated_keys`, because such a
+            // key could otherwise end on an older event.
             let source = &context.config.source;
             let before = position.max(start.lsn());
             let add_to_overlap =

@@ -1,5 +1,5 @@
-//! Looks up topics for the Kafka sink's driver on a separate thread, because the brokers may answer
-//! slowly.
+//! Runs the Kafka driver's lookups and cluster probes on a separate thread, because the brokers may
+//! answer slowly.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -142,9 +142,9 @@ impl LookupResult {
         // A lookup on the producer's connection would wait behind stalled or throttled deliveries.
         let is_producer_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
 
-        // A topic that was deleted while its gate was open is created again only after the gate has
-        // closed. Until then, the producer still has events for it. A new topic would
-        // accept them from any sequence number, which could reorder them.
+        // A deleted topic is recreated only after its gate has closed, because until then the
+        // producer still has events for it. The new topic would not know the producer's sequence
+        // numbers, so it could accept a later batch before an earlier one.
         let may_create = matches!(gate, Gate::Unknown | Gate::Closed);
         let admin = if may_create {
             admins.creating.get_or_init(|| shared.create_admin_client().ok()).as_ref()
@@ -193,10 +193,9 @@ pub(super) enum ClusterProbeResult {
     Failed { code: Code, new_client_answered: bool },
 }
 
-/// Sends a cluster probe, to test whether the producer can reach any broker. It runs on another
-/// thread, and unparks the calling one afterwards. The request names no topic, so it creates none.
-/// With `test_new_client`, a failed request is repeated with a new client, whose success would show
-/// that only the producer is disconnected.
+/// Sends a cluster probe on another thread, and unparks the calling one afterwards. The request
+/// names no topic, so it creates none. With `test_new_client`, a failed request is repeated with a
+/// new client, whose success would show that only the producer is disconnected.
 pub(super) fn probe(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,

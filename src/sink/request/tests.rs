@@ -99,6 +99,7 @@ async fn batches_stay_full_when_replies_arrive_while_the_relay_enqueues() {
     }
 }
 
+/// Events from before and after a call to `end_batch` go into different requests.
 #[tokio::test(start_paused = true)]
 async fn requests_that_the_relay_has_ended_separately_are_not_merged() {
     let mut fixture = Fixture::start().await;
@@ -178,7 +179,8 @@ async fn only_a_retry_repeats_a_deduplication_id() {
     // A retry of event 1 has the same ID, although it is no longer in the same batch.
     assert_eq!(fixture.deduplication_id(&event(1)).await, first_attempt.deduplication_ids[1]);
 
-    // Any two of these differ in the event, its key, value or destination, or the resend.
+    // Each of these messages needs its own deduplication ID. The last two are resends that were
+    // requested at different times.
     let messages = [
         event(0),
         event(1),
@@ -206,7 +208,6 @@ async fn only_a_retry_repeats_a_deduplication_id() {
     }
 }
 
-/// A running sink, with the receiver of its requests and the mailbox of its reports.
 struct Fixture {
     sink: RequestSink,
     receiver: Receiver,
@@ -256,7 +257,6 @@ impl Fixture {
         id
     }
 
-    /// Takes the new reports, and describes each.
     async fn reports(&self) -> Vec<String> {
         run_until_idle().await;
         let mut reports = Vec::new();

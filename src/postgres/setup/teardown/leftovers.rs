@@ -135,7 +135,7 @@ impl LeftoverSearch<'_> {
             false => ("", "DROP INDEX CONCURRENTLY"),
         };
         let step = |FoundIndex { name, comment }| {
-            // A trial's index is dropped only together with a relay that has stored state.
+            // An index that a trial built is dropped, unless none of the targets has stored state.
             if comment.as_deref() == Some(TRIAL_COMMENT) && !dropped.is_empty() {
                 return DropStep::DropLocking(
                     format!("index {name}"),

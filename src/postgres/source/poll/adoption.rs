@@ -64,8 +64,9 @@ impl Poller {
 
         let oid = table.oid;
         let locked = locked_rows(session, table, &status_column, &is_processed).await?;
-        // This says how far the relay has caught up with the table's migrations. Polling by a
-        // status column has no snapshot to derive that from, so the entry stores it.
+        // All unread rows were committed after this transaction ID, so earlier migrations cannot
+        // affect them. The entry must store it, because polling by a status column has no snapshot
+        // to derive it from.
         let caught_up_xid = self.feed.ledger.owner.state().caught_up_xid(table);
         self.feed.ledger.record(move |state| {
             // Setting `entry.mark` completes the adoption. From then on, the table no longer
@@ -141,8 +142,7 @@ impl Poller {
         condition: &str,
     ) -> Result<(), Failure> {
         let holder = self.feed.ledger.owner.holder.clone();
-        // `mark_where` returns how many rows it has marked, so a full batch means that more may
-        // remain.
+        // A full batch means that more rows may remain.
         while mark_where(session, &holder, table, status_column, condition, MAX_ROWS_PER_UPDATE)
             .await?
             == MAX_ROWS_PER_UPDATE

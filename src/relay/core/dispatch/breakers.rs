@@ -56,7 +56,6 @@ const MAX_FAILED_KEYS: usize = 100_000;
 pub struct Breakers {
     sink_name: String,
     failure_threshold: usize,
-    /// The breaker of the whole sink.
     sink: Option<Breaker>,
     /// The breakers of the destinations, by name.
     destinations: BTreeMap<String, Breaker>,
@@ -68,7 +67,6 @@ pub struct Breakers {
     /// needing a timestamp each.
     recent_failed_keys: HashSet<u64, FixedState>,
     older_failed_keys: HashSet<u64, FixedState>,
-    /// When the recent generation of failed keys was started.
     rotated_at: Option<Instant>,
     /// When the sink last acknowledged an event.
     acknowledged_at: Option<Instant>,
@@ -88,7 +86,7 @@ struct Breaker {
     last_failed_at: Instant,
     /// The end of a `Retry-After`.
     paused_until: Option<Instant>,
-    /// The hashes of the keys that have failed only in a batch, for which another key was counted.
+    /// The hashes of the keys that were in a failed batch, but have not been counted yet.
     uncounted_keys: Vec<u64>,
 }
 
@@ -104,9 +102,9 @@ enum BreakerState {
 }
 
 impl Breakers {
-    /// `concurrency` is the sink's limit on requests in flight, if it has one. A limit below
-    /// [`FAILURE_THRESHOLD`] reduces the threshold. Such a sink cannot have that many requests time
-    /// out together, so it would take long to count the failures.
+    /// `concurrency` is the sink's limit on requests in flight, if it has one. If it is below
+    /// [`FAILURE_THRESHOLD`], the threshold is lowered, because reaching it would take
+    /// several timeouts in succession, and so a long time.
     pub(super) fn new(name: String, concurrency: Option<usize>) -> Self {
         Self {
             sink_name: name,
@@ -213,7 +211,6 @@ impl Breakers {
             now + OPEN_AFTER
         };
         let breaker = Breaker::new(failure, opens_at, now);
-        // If the sink has no breaker yet, it gets one with the same failure and opening time.
         self.sink.get_or_insert_with(|| Breaker::new(failure, opens_at, now));
         self.destinations.insert(name.to_owned(), breaker);
     }

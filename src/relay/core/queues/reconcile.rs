@@ -148,14 +148,15 @@ impl Queues {
         // `StoredQueue` does not say which key that is, so only the first retry checks for those
         // events.
         let table_wide_key = None;
-        // `id` is both the queue in which the events wait, and the one that their routes choose.
+        // The stored events already follow the present routes, so `id` is passed as both their
+        // current queue and their target queue.
         let predecessor = self.predecessor_group(id, id, table_wide_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);
-        // `reconcile` has set `stored_count` to 0 for each key that it restores. A nonzero count
-        // thus means that the store has listed an older queue with the same ID. The key was
-        // already restored from that queue, which must not be overwritten.
+        // If two stored queues share an ID, as when their keys have the same hash, the older one
+        // must not be overwritten. `reconcile` has set `stored_count` to 0, so a nonzero count
+        // shows that the older queue was already restored.
         if self.keys.get(&id).is_none_or(|key| key.stored_count == 0) {
             self.set_state(id, group, KeyState::Waiting, backoff);
             self.update_stored(id, |key| {
@@ -200,8 +201,7 @@ impl Queues {
     ) -> (Vec<HeldEvent>, Vec<QueueId>) {
         let mut events = Vec::new();
         let mut ids = Vec::new();
-        // `barrier_if_stored` returns `Some` if the store has the event. The barrier itself is not
-        // needed here.
+        // `barrier_if_stored` returns `Some` if the store has the event.
         let is_settled = |event: &HeldEvent| {
             is_skipped(event)
                 || self.replay.barrier_if_stored(event.place, event.id.as_bytes()).is_some()
@@ -225,7 +225,7 @@ impl Queues {
     /// may name a skipped event.
     fn refresh_causes(&mut self, mut groups: HashSet<GroupId>, stored: &[StoredQueue]) {
         for StoredQueue { cause, .. } in stored {
-            // Removing the group from the set ensures that only its first queue is used.
+            // Only the first queue of each group is used.
             if let Some(id) = self.groups.find(cause)
                 && groups.remove(&id)
             {
