@@ -120,8 +120,8 @@ pub(super) fn parse_target(
             let default_topic = match rules.default {
                 DefaultName::OfSource => default_destination,
                 DefaultName::Template(template) => template,
-                // If the route's destination name is invalid, an inspection continues with this
-                // substitute.
+                // The route names its destination, so this default is normally unused. It only lets
+                // an inspection continue if that name is invalid.
                 DefaultName::Required if fields.get(destination_setting).is_some() => "unset",
                 DefaultName::Required => {
                     return Err(fields.field.invalid(&format!(
@@ -185,7 +185,6 @@ pub(super) fn parse_dead_letter_target(
     }
 }
 
-/// Validates a RabbitMQ exchange and routing key, and combines them into a target.
 fn exchange_target(
     fields: &Fields<'_>,
     exchange: TemplateText,

@@ -92,9 +92,8 @@ impl Walk<'_> {
             let present = self.events_in_table(table)?;
             for &number in &existing {
                 let event = &mut self.events[number];
-                // Only the events whose rows still exist can be delivered. Remove the obligations
-                // of all the table's events, and then add one for each row that is
-                // present.
+                // Only the events whose rows still exist can be delivered, so only those get an
+                // obligation again.
                 if event.source == Some(table) {
                     event.obligations.remove(&relay);
                 }
@@ -122,7 +121,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Returns a timeout that interrupts some commands, and any that a fault blocks.
+    /// Returns a random timeout. Sometimes it interrupts even a healthy command, and otherwise only
+    /// one that a fault blocks.
     pub fn random_command_timeout_ms(&mut self) -> u64 {
         if self.rng.random_bool(0.3) { self.rng.random_range(20..250) } else { 3000 }
     }
@@ -243,11 +243,10 @@ impl Walk<'_> {
         self.run_repair_round(relay, first_round)
     }
 
-    /// Starts missing instances, applies fixes and retries parked events, for a caller that does so
-    /// repeatedly and counts its rounds from 1. Once in [`ROUNDS_PER_CHECK`] rounds, this also
-    /// runs `pgoutbox check`, which must not panic. Its fixes are not applied, because it
-    /// advises `init` even for a healthy relay, which could hide a stall that the relay's own
-    /// status does not explain.
+    /// Does the work of [`Self::repair_relay`] for a caller that counts its rounds from 1. Once in
+    /// [`ROUNDS_PER_CHECK`] rounds, this also runs `pgoutbox check`, which must not panic. The
+    /// fixes of `check` are ignored, because it advises `init` even for a healthy relay. Running
+    /// that `init` could hide a stall that the relay's own status does not explain.
     pub fn run_repair_round(&mut self, relay: usize, round: u64) -> Result {
         self.start_missing_instances(relay)?;
         if round.is_multiple_of(ROUNDS_PER_CHECK) {
@@ -282,8 +281,6 @@ impl Walk<'_> {
 
         self.await_delivery()?;
         self.await_empty_schedule()?;
-        // The outbox and parked tables must be readable, each key must end on its newest event, and
-        // no log may contain a payload.
         self.require_readable_rows()?;
         self.check_last_records()?;
         self.check_leaks()?;

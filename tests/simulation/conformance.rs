@@ -4,8 +4,8 @@
 //!
 //! A *queue* is the parked events of one ordering key and sink. Events are identified by a number,
 //! which is both their ID and their commit LSN. `store.open` starts a new session whose stream
-//! begins at the given LSN. `StoreJob::Remove` takes two lists: the places of the events to remove
-//! from their queues, and those of these events that stay stored as dead letters.
+//! begins at the given LSN. `StoreJob::Remove` takes the events in its first list out of their
+//! queues. An event that is also in the second list stays stored as a dead letter.
 //!
 //! The submodule `subjects` defines the stores under test, except for Cassandra's.
 //!
@@ -14,13 +14,11 @@
 //! events that could not be stored in `ParkOutcome::missing`.
 //!
 //! `store.call` runs a job and returns its answer, whereas `store.submit` only queues it. `skip`
-//! and `retry` build an operator's requests for the given IDs. These helpers are used throughout:
+//! and `retry` build an operator's requests for the given IDs.
 //!
-//! - `event(id, key)` builds a parked event for the sink `kafka`. `rejected_event(id, attempts)`
-//!   and `event_in_state` use key 0.
-//! - `queues` summarizes each queue as `(first ID, length)`.
-//! - `pages(store, first IDs, limit)` loads one page of each queue, as `(IDs, ID at which the queue
-//!   continues)`.
+//! `event(id, key)` builds a parked event for the sink `kafka`. `rejected_event(id, attempts)` and
+//! `event_in_state` use key 0. `queues` summarizes each queue as `(first ID, length)`, and `pages`
+//! each loaded page as `(IDs, ID at which the queue continues)`.
 
 mod cassandra;
 mod subjects;
@@ -92,7 +90,8 @@ async fn a_repeated_write_keeps_the_row_and_takes_the_newer_refusal(
     store: &mut impl StoreUnderTest,
 ) {
     let attempts = |content: StoreContent| content.queues[0].refusal.as_ref().unwrap().attempts;
-    // Writing the event again must neither change its sink nor turn it back into a halted event.
+    // The event is first stored as halted, and the second write makes it parked. The later writes
+    // must neither change its sink nor make it halted again.
     let moved = ParkedEvent { sink: None, ..event(1, 0) };
     for event in [
         event_in_state(1, ParkedState::Halted),

@@ -17,8 +17,8 @@ use pgoutbox::lsn::Lsn;
 use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::routing::Routing;
 
-/// The sinks for Kafka and RabbitMQ start with the first two names. When the simulation renames
-/// them, each takes the next name.
+/// The sinks are initially called `kafka` and `rabbitmq`. A simulated rename changes `kafka` to
+/// `rabbitmq`, and `rabbitmq` to `renamed`.
 pub const SINK_NAMES: [&str; 3] = ["kafka", "rabbitmq", "renamed"];
 pub const TOPIC_NAMES: [&str; TOPIC_COUNT] = ["t0", "t1", "t2", "t3"];
 
@@ -66,7 +66,6 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
     let mut top_level_yaml = String::new();
     let mut window_events = 64;
     let mut parking = Vec::new();
-    // `word` is the option's YAML value.
     for setting in settings {
         match setting {
             Setting::Refused(word) => policy = format!("refused: {word}"),

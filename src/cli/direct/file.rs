@@ -1,11 +1,11 @@
 //! Renders the command-line options and the discovered outbox table as a YAML configuration.
 //!
 //! `init --example` prints the YAML with its comments, and a trial parses it. This module also
-//! builds the commands that repeat the user's options in hints. Neither the YAML nor a command
-//! contains a password.
+//! builds the `run` and `init --example` commands that are suggested to the user, with the options
+//! that the user gave. Neither the YAML nor a command contains a password.
 //!
-//! The YAML is built from [`Node`] values, and `Mapping::of(key, value)` is a YAML map with one
-//! entry. The module `mapping`, in contrast, maps guessed columns to their roles.
+//! A [`Mapping`] is a YAML map. The module `mapping` is unrelated: it maps guessed columns to their
+//! roles.
 
 use super::sink::CommandLineSink;
 use super::table::{PROCESSED_AT, TableLayout};
@@ -85,7 +85,7 @@ impl DiscoveredSetup {
         [source, sinks.unwrap_or_default(), render(&routes)].join("\n")
     }
 
-    /// Builds the settings under `source.postgres`. A *note* becomes a comment above its setting.
+    /// Builds the settings under `source.postgres`.
     fn postgres_settings(&self) -> Mapping {
         let options = &self.options;
         let mut postgres = Mapping::default();
@@ -136,7 +136,7 @@ impl DiscoveredSetup {
             TableLayout::Unknown => return (Vec::new(), Node::from(&*self.table)),
             TableLayout::Missing => MISSING_TABLE_COMMENT.to_owned(),
             TableLayout::Standard { event_type: None } => format!("Columns: {columns}."),
-            // Only the event type's column lacks a default name, so the entry must name it.
+            // This table has an unusual name for its event type column, so the entry must map it.
             TableLayout::Standard { event_type: Some(column) } => {
                 let mut table = Mapping::of("table", name);
                 table.set("columns", Mapping::of("event_type", escape_references(column)));

@@ -108,20 +108,21 @@ pub async fn coverage(
 }
 
 /// Returns the names of the columns that events are built from, which the publication must include.
-/// `shape` has no columns if the table does not exist, which the check of the publication reports.
+/// If the table is missing, `shape` has no columns. The publication check reports that, so it is
+/// not an error here.
 fn required_columns(
     router: &Router,
     table: &TableConfig,
     shape: &Shape,
     purpose: PreflightPurpose,
 ) -> Result<Vec<String>, Failure> {
-    // A column that the table has never had may be a typo in the configuration. That is an error if
-    // a route needs the column.
+    // Fail if a route needs a column that the table has never had, because that may be a typo in
+    // the configuration.
     if let Some(hold) = shape.bindings.hold.as_ref().filter(|hold| hold.may_be_typo) {
         router.check_columns(shape).map_err(|error| hold.explain(Failure::from(error)))?;
     }
-    // `Preflight::check_columns` reports any other column hold. A hold must not prevent a start,
-    // because older rows can still be delivered.
+    // The remaining column holds are not errors here, so that the relay can start and deliver the
+    // older rows. `Preflight::check_columns` reports them.
     if shape.columns.is_empty() || shape.bindings.hold.is_some() {
         return Ok(router.columns_needed(shape));
     }

@@ -41,9 +41,9 @@ pub enum State {
     /// Events flow, or would if there were any. Some may be parked, or wait behind one that was
     /// rejected.
     Streaming,
-    /// The relay waits for something that can clear without an operator. For example, no broker
-    /// accepts events, or a `refused: halt` event holds back the confirmed position after a
-    /// failure that is only transient.
+    /// The relay waits for something that can clear without an operator, such as a broker outage. A
+    /// transient failure counts as such even on a route with `refused: halt`, where its event holds
+    /// back the confirmed position.
     Blocked { reason: String },
     /// An operator must act; nothing past the cause is confirmed.
     Halted {
@@ -151,8 +151,8 @@ pub struct RelayStatus {
     /// Whether the window is full of events that cannot be delivered, so that nothing is read
     /// until `blocked_by` is settled. It is false if the window is full while events flow.
     pub window_full: bool,
-    /// Whether the window has no room, for any reason. More events than the relay counts may then
-    /// wait in the source.
+    /// Whether the window has no room, for any reason. Unread events may then wait in the source,
+    /// so [`Self::undelivered`] is only a lower bound.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub window_at_limit: bool,
     /// Whether a new event would be read and sent, even if others are blocked or halted.
@@ -176,9 +176,9 @@ pub struct RelayStatus {
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
     pub halted_events: Vec<HaltedEvent>,
-    /// What the publication leaves out, if it does not cover every outbox table. A relay normally
-    /// also confirms WAL in which the stream has found no events. While this is set, it does
-    /// not, because that WAL may have events that the publication has left out.
+    /// What the publication leaves out, if it does not cover every outbox table. During such a gap,
+    /// the relay stops confirming WAL that appears to have no events, because the publication may
+    /// have left some out.
     pub publication_gap: Option<PublicationGap>,
     /// Why the stored state cannot be read or written.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -251,8 +251,6 @@ impl RelayStatus {
     /// Whether the obstacle's events wait only for the pause or the outage of their whole sink.
     pub fn waits_for_stopped_sink(&self, obstacle: &ObstacleStatus) -> bool {
         let waits_for_pause = obstacle.code == PAUSED_CODE && self.is_paused(&obstacle.sink);
-        // `outlasts_outage` means that the events would keep waiting even if their sink were
-        // reachable.
         waits_for_pause || (!obstacle.outlasts_outage && self.outage_of(&obstacle.sink).is_some())
     }
 

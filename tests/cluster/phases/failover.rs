@@ -91,11 +91,10 @@ pub fn freeze(deployment: &mut Deployment<'_>) -> Result {
     conclude_failover(deployment)
 }
 
-/// Stops a primary that its standby lists in `synchronized_standby_slots`. After the promotion,
-/// delivery must wait with a critical alert, and the fix that `pgoutbox check` prints must resume
-/// it.
+/// Stops the primary while each member lists the other in `synchronized_standby_slots`, so that the
+/// promoted standby waits for the stopped member. Delivery must stall with a critical alert, until
+/// the fix that `pgoutbox check` prints is applied.
 pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
-    // The members are named n1 and n2, and each lists the other.
     for (member, peer) in deployment.cluster.members.iter_mut().zip(["n2", "n1"]) {
         member.set_extra_setting(Some((STANDBY_SLOTS_SETTING, peer)))?;
     }
@@ -160,7 +159,6 @@ pub fn wait_for_promotion(
     promotion: &Promotion,
 ) -> Result<Promoted> {
     let promoted = wait_until("a promotion", 90, || promotion.result())?;
-    // The other of the members 0 and 1 is now the primary.
     deployment.cluster.primary = 1 - deployment.cluster.primary;
     Ok(promoted)
 }

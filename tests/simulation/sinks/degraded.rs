@@ -31,8 +31,7 @@ impl Client {
             in_flight.age += duration;
         }
 
-        // `unacknowledged` classifies the failure as a missing answer, after which the broker may
-        // or may not have the message.
+        // Without an answer, the broker may or may not have the message.
         let failure = self.with_sink_scope(Failure::transient("no response").unacknowledged());
         if self.broker == Broker::Kafka {
             // The simulated Kafka client groups messages into record batches, and times those
@@ -113,8 +112,9 @@ impl Client {
         Some(self.with_sink_scope(failure))
     }
 
-    /// Gives a webhook's failure an unknown scope: an HTTP error does not say whether it affects
-    /// other events too.
+    /// Gives `failure` the scope that this kind of sink would report. For a webhook that is
+    /// `Unknown`, because an HTTP error does not say whether it affects other events too. Other
+    /// sinks leave the scope unchanged.
     pub(super) fn with_sink_scope(&self, failure: Failure) -> Failure {
         if self.is_webhook() { failure.with_scope(FailureScope::Unknown) } else { failure }
     }

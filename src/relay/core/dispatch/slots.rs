@@ -14,11 +14,11 @@
 //!   every event has a new, unproven destination, so only the limit of the whole sink can adapt to
 //!   an overload.
 //!
-//! Two kinds of failure normally leave a limit unchanged, because one bad key or destination could
-//! be their cause. A repeated failure of a key does not lower its destination's limit, and the
-//! failure of a single destination does not lower the sink's. But if a probe succeeds, its event
-//! was valid, and had probably hit the receiver's rate limit. The next few such failures are then
-//! *counted*: they do lower the limit.
+//! Two kinds of failure are normally ignored, because one bad key or destination could be their
+//! cause. A repeated failure of a key does not lower its destination's limit, and the failure of a
+//! single destination does not lower the sink's. A successful probe, however, shows that its event
+//! was valid, and had probably hit the receiver's rate limit. The next few failures of these two
+//! kinds are therefore *counted*: they do lower the limit.
 //!
 //! For a sink that sends *batches*, a request takes as many deliveries from one queue as fit, and
 //! never waits for more. All limits still count requests, so even a limit of one allows a full
@@ -56,9 +56,9 @@ const SLOW_REQUEST_DURATION: Duration = Duration::from_secs(1);
 const MIN_THROTTLING_DURATION: Duration = Duration::from_secs(1);
 /// Overloads that are less than this far apart belong to one period.
 const MAX_OVERLOAD_GAP: Duration = Duration::from_secs(10);
-/// After this many successful batches in a row, each further one halves the *spacing*, the adaptive
-/// limit's minimum time between requests. A quota that is renewed once per second rejects
-/// everything for the rest of that second, and the resulting spacing would otherwise waste the next
+/// After this many successful batches in a row, each further one halves the [spacing](super::limit)
+/// between requests. Once a per-second quota is used up, every request fails for the rest of that
+/// second, which widens the spacing. A slow recovery would then waste the quota of the following
 /// seconds.
 const SUCCESSES_BEFORE_FAST_RECOVERY: usize = 4;
 /// Beyond this many idle destinations, their limits are forgotten.
@@ -91,7 +91,7 @@ pub(super) struct RequestSlots {
     /// How many requests were answered since a shared quota was last exceeded, or `None` if none
     /// ever was.
     successes_within_quota: Option<usize>,
-    /// Until this time, the slot of a sink that has only one is not given to risky requests.
+    /// In a sink with a single slot, no risky request may start before this time.
     reserved_until: Option<Instant>,
     overload: Option<OverloadPeriod>,
     /// See [`Self::next_due()`].
@@ -122,9 +122,8 @@ struct DestinationSlots {
     last_was_probe: bool,
     /// Whether the destination has been overloaded since it last answered.
     is_failing: bool,
-    /// How many more failures of already failing keys count against `limit`. Such failures are
-    /// normally ignored, but a rate limit that happens to reject only retries would then go
-    /// unnoticed.
+    /// How many more failures of already failing keys count against `limit`. Without them, a rate
+    /// limit that happens to reject only retries would go unnoticed.
     repeated_failures_to_count: usize,
     /// The start of the latest request that was answered, or `None` if the destination is
     /// unproven.
@@ -133,9 +132,9 @@ struct DestinationSlots {
     consecutive_successes: usize,
     /// When an overload last lowered `limit`.
     lowered_at: Option<Instant>,
-    /// Whether the latest probe has failed. Probes then go one at a time, so that an event which
-    /// makes its whole request fail does not fail the other events of its batch on every
-    /// retry. It is never set for a sink without batches.
+    /// Whether the latest probe has failed. Probes are then sent singly, because one bad event
+    /// could otherwise fail its whole batch on every retry. It is never set for a sink without
+    /// batches.
     has_probe_failed: bool,
 }
 
@@ -268,9 +267,9 @@ impl RequestSlots {
         slots.queue(is_probe).queued.push_back(id);
     }
 
-    /// Estimates how many events the destination accepts at once, which is normally the configured
-    /// number. While an overload has reduced its limit or the sink's, the estimate is cautious:
-    /// the sink's events now in flight, plus one request.
+    /// Estimates how many events (not requests) the destination accepts at once. That is normally a
+    /// full batch for every slot. While an overload has reduced its limit or the sink's, the
+    /// estimate is cautious: the sink's events now in flight, plus one batch.
     pub(super) fn concurrency(&self, destination: &Destination) -> usize {
         let is_reduced = self.limit.is_reduced()
             || self.destinations.get(destination).is_some_and(|it| it.limit.is_reduced());

@@ -4,8 +4,8 @@
 use super::*;
 use crate::support::{postgres_client, run_to_end};
 
-/// `pg_upgrade` discards the slots of a server before PostgreSQL 17, so the relay is dropped and
-/// initialized again.
+/// The relay is dropped and initialized again, because `pg_upgrade` discards the slots if the old
+/// server runs PostgreSQL 16 or earlier.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrading_a_server_before_version_17_delivers_each_event_once() {
     let old = PrivatePostgres::start(Server::Oldest, /* settings */ &[]).await;
@@ -37,7 +37,6 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
         "ALTER TABLE outbox ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
     fixture.database.sql().run(add_xid_column).await;
 
-    // Copy the schema to the target, and then replicate the rows.
     let schema = tempfile::NamedTempFile::new().unwrap();
     let only_schema = ["--schema-only", "--no-owner", "--no-privileges", "--no-publications", "-f"];
     run_to_end(postgres_client("pg_dump").args(only_schema).arg(schema.path()).arg(&source_url));
