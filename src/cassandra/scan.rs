@@ -93,8 +93,7 @@ impl Scan {
         // them.
         let skip_to =
             self.strays.range(minute..).next().map_or(to.minute, |(next, _)| to.minute.min(*next));
-        // Skipping is possible only at the start of a minute, and only after a read has found
-        // nothing.
+        // Skipping is possible only at the start of a minute, after an empty read.
         let may_skip = self.skipper.stride > 0 && after == Offset::MIN && minute < skip_to;
         let end = match self.open_to {
             Some(end) => end,
@@ -175,9 +174,8 @@ pub fn whole_partitions(partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, 
 
 /// Returns the bucket ranges that hold the rows of `minute`, above each partition's floor.
 ///
-/// A bucket that is named after the minute is covered whole, and `end_minute` is ignored. A pool's
-/// buckets hold all minutes, so their ranges run from the start of `minute` to the start of
-/// `end_minute`.
+/// A pool's buckets hold all minutes, so their ranges can span several: they stop at the start of
+/// `end_minute`. A bucket that is named after its minute is covered whole.
 fn bucket_ranges(
     outbox: &Outbox,
     partitions: &[(u32, Offset)],

@@ -44,7 +44,7 @@ pub struct Finding {
     /// The [held column](Failure::with_held_column), if the finding follows from a column hold.
     #[serde(skip)]
     pub held_column: Option<String>,
-    /// See [`Failure::repaired_by_recovery`].
+    /// Whether `pgoutbox recover` repairs the problem.
     #[serde(skip)]
     pub needs_recovery: bool,
 }
@@ -207,7 +207,7 @@ pub fn format_fix_lines(fix: &str, indent: usize) -> String {
 /// pair.
 ///
 /// The name of a table or queue can itself contain a backtick, and must not be split across lines.
-/// So the result is also `None` if the pair may not enclose code: if its second backtick is inside
+/// So the result is also `None` if a backtick seems to belong to a name: the second one is inside
 /// quotes, or a letter or digit directly adjoins the pair.
 fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
     let (prose, rest) = text.split_once('`')?;

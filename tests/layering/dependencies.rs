@@ -53,7 +53,7 @@ const ACYCLIC: [(&str, &[&str]); 6] = [
     ("admin/check", &["sinks"]),
 ];
 
-/// Returns the modules that the file at `path` declares, in order.
+/// Returns the modules that `path` declares, in order.
 fn modules_of(path: &str) -> Vec<&'static str> {
     ALL_SOURCES.iter().find(|source| source.path == path).unwrap().modules()
 }
@@ -140,6 +140,7 @@ fn a_postgres_folder_uses_only_earlier_ones() {
     assert_no_violations(&order_violations("postgres/", &modules, &ALL_SOURCES));
 }
 
+/// Checks the submodules of `postgres::source` and `postgres::jobs`.
 #[test]
 fn a_source_or_a_job_uses_only_earlier_ones() {
     for folder in ["postgres/source", "postgres/jobs"] {

@@ -1,10 +1,6 @@
 //! Runs the steps of `pgoutbox init` on a PostgreSQL server. Each step first checks whether it is
 //! needed, so that the command can be repeated.
 //!
-//! `options.is_manual` is true for `pgoutbox init`, whose operator can be asked through `observer`,
-//! and false for an unattended `run --init`. A `backfill` value is `Some(true)` for
-//! `--existing send`, `Some(false)` for `--existing skip`, and `None` while that is undecided.
-//!
 //! The functions of `live` run their SQL on the connected database, instead of writing it into a
 //! script.
 //!
@@ -233,8 +229,8 @@ impl Init<'_> {
             };
             self.report("created", &format!("table {name}{how}"))?;
         }
-        // These warnings are for an operator. Under `run --init`, the relay itself logs the one
-        // about payload columns that refer to large objects.
+        // An unattended `run --init` omits these findings, which are meant for an operator. The
+        // relay still logs the warning about large objects when it starts.
         if self.options.is_manual {
             for finding in &preflight::large_object::check_payload_columns(&catalog) {
                 self.warn(finding)?;

@@ -157,13 +157,11 @@ async fn read_newest_rows(
     let is_after_horizon_sql = state
         .receipt_horizon(table.oid, table)
         .map_or("false".to_owned(), |horizon| horizon.later_rows_sql(table));
-    // Sort by the insertion order, or else by the creation time, or else by the ID, which is `ORDER
-    // BY 1`.
+    // The last resort, `ORDER BY 1`, sorts by the ID.
     let sort_key = table.order_sql().or(created.clone()).unwrap_or("1".to_owned());
-    // The result's columns are: 0 the ID, which `concat` converts to text, 1 the creation time, 2
-    // `is_event`, 3 `is_processed`, 4 `is_after_receipt_horizon`, 5 `needs_receipt`, and 6
-    // `xmin`. The subquery passes on the system columns that these conditions can refer to, and
-    // its `OFFSET 0` makes the server filter before it sorts.
+    // `parse_row` below names the result's columns. `concat` converts the ID to text. The subquery
+    // passes on the system columns that the conditions can refer to, and its `OFFSET 0` makes the
+    // server filter before it sorts.
     let sql = format!(
         "SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
          ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",

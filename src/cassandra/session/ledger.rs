@@ -26,6 +26,8 @@ pub(super) struct Ledger {
     entries: VecDeque<LedgerEntry>,
     /// The number of rows that were sent to the relay, but are not in the sent log yet.
     pub(super) unrecorded_rows: usize,
+    /// Whether any of those rows are late. No sweep starts meanwhile, because it would find them
+    /// again.
     pub(super) has_unrecorded_late_rows: bool,
     /// The progress that was last written to Cassandra.
     pub(super) stored_progress: Progress,
@@ -88,7 +90,6 @@ impl Ledger {
 
     /// Removes the entries up to the `confirmed` position, and merges them into `settled`.
     pub(super) fn take_settled(&mut self, confirmed: Position, settled: &mut LedgerEntry) {
-        // A position consists of a page's number and an index within that page.
         let is_settled =
             |entry: &&LedgerEntry| Position::new(entry.progress.position, 0) <= confirmed;
         let count = self.entries.iter().take_while(is_settled).count();

@@ -100,8 +100,8 @@ enum Closing {
     FinalCheckpoint,
     /// The tracker waits until the reader has reached `end`, the end of the WAL.
     AwaitingStream { end: Lsn },
-    /// The tracker runs another check. The stop is complete at `end`, unless that check stores a
-    /// later position than `stored`.
+    /// The tracker runs another check. `stored` is the stored position before that check. If the
+    /// check leaves it unchanged, the stop is complete at `end`.
     Verifying { end: Lsn, stored: Lsn },
 }
 
@@ -124,8 +124,8 @@ pub struct Tracker {
     catalog_snapshot: PgSnapshot,
     /// `state` does not reflect the catalog yet.
     has_new_catalog: bool,
-    /// The catalog's signature when the publication was last found to cover all tables. The
-    /// coverage is verified again only if the signature differs.
+    /// The [`Catalog::signature`] when the publication was last found to cover all tables. The
+    /// coverage is verified again only after DDL has changed that hash.
     covered_signature: Option<String>,
     /// The end of the WAL after the last write of the stored state.
     written_to: Lsn,
@@ -135,9 +135,7 @@ pub struct Tracker {
     pinned: PinnedTables,
     /// The periods in which the reader has fallen back from pgoutput protocol 2 to protocol 1.
     fallbacks: Fallbacks,
-    /// The timing of the next check.
     schedule: Schedule,
-    /// The check in progress, if any.
     check: Option<Check>,
     closing: Option<Closing>,
     /// The number of failures since the last complete check.
@@ -273,7 +271,6 @@ impl Tracker {
         let is_server_stopping = failure.error_code() == Some(CANNOT_CONNECT_NOW);
         let is_recurring =
             self.consecutive_failures > 1 && self.permit.has_state && !is_server_stopping;
-        // Warn only at the first recurrence.
         if is_recurring && self.consecutive_failures == 2 {
             warn!(%failure, fix = failure.known_fix(), "cannot write `pgoutbox.relay`; rows stay unprocessed, and delivery may stop");
         }

@@ -217,9 +217,9 @@ impl State {
         self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             entry.pin = None;
-            // `partitions` lists the partitions that would inherit the table's progress if they
-            // were detached. One may have been detached before this read, so the new
-            // progress is not known to hold for them.
+            // Forget which partitions would inherit the table's progress when detached. The new
+            // progress may not hold for them, because this read has missed any partition that was
+            // detached before it.
             entry.partitions.clear();
         });
     }
@@ -266,9 +266,8 @@ impl State {
         // without the newer ones. This schedules the affected backfills to run again.
         self.interrupt_overlap();
         let checkpoint = &mut self.checkpoint;
-        // Parked events are ordered by position, and the backfill gives its events the new position
-        // minus 1. They must follow the polled events, so the new position is at least the
-        // old one plus 2.
+        // Leave room for the backfill's events, because parked events are ordered by position. If
+        // polling ended at 10, the slot's position is at least 12, and the backfill uses 11.
         checkpoint.position = position.max(checkpoint.position.plus(2));
         checkpoint.source = Source::Slot;
         checkpoint.round = None;
@@ -312,9 +311,9 @@ impl State {
     /// Returns the position before which the parked events of a table with this `plan` should stay
     /// parked during its backfill.
     ///
-    /// A backfill normally removes parked events and reads their rows again. But events that came
-    /// from a slot are in commit order, which a backfill cannot reproduce, and if the slot is
-    /// lost, it will not send them again in that order either.
+    /// A backfill normally removes parked events and reads their rows again. The events from a lost
+    /// slot are kept instead, because only they still have the commit order, which a backfill
+    /// cannot reproduce.
     ///
     /// Returns `None` unless the backfill replaces a lost slot. It also returns `None` if the
     /// backfill *repeats keys*, which means that it sends the later, processed rows of each key

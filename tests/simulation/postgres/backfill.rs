@@ -5,8 +5,6 @@
 //! value of its order column. A table's *target* is the range of rows that a survey has chosen for
 //! its backfill. A *copy* is a parked event whose row the backfill will read again, and a *queue*
 //! is the parked events of one key.
-//!
-//! A *digest* is a hash of an event.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -78,8 +76,8 @@ impl Backfill {
         let ready = self.catalog.tables.values().filter_map(|table| {
             Some((table, self.state.plan_for(source, &self.catalog, table).backfill_target()?))
         });
-        // Continue with the cursor's table, whose sort key `false` is the lowest, or else begin the
-        // first table that has a target.
+        // Continue with the cursor's table, or else begin the first table that has a target. This
+        // works because `false` sorts before `true`.
         let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
         else {
             return Vec::new();
@@ -200,9 +198,9 @@ impl Backfill {
 /// Builds the filter that decides which of the table's rows the backfill omits, as production does
 /// in SQL.
 ///
-/// A copy's row is normally omitted, because the parked event will be delivered. The filter also
-/// learns the last event of each queue. If that event is older than a copy ahead of it, the copy's
-/// row is sent after all, so that the key's last record is not the older event.
+/// A copy's row is normally omitted, because the parked event will be delivered. But a queue can be
+/// out of order, as when event 1 is parked behind event 2. Row 2 is then sent again, so that the
+/// key ends on its newest event.
 fn copies(server: &Server, table: TableId) -> CopyFilter {
     let will_be_read = pending_rows(server, &server.data.state, table);
     let order_value = |row: RowId| table.has_order_column().then_some(row as i64);

@@ -111,19 +111,18 @@ impl ReceiptSearch {
         // event that is delivered meanwhile is therefore found either here, or by the final
         // search of the receipts below.
         let any_place = None;
-        // The two closures supply the audited table's configuration and description for every
-        // event, because the events of other tables are ignored.
+        // Every event is decoded as a row of the audited table. That is harmless for the events of
+        // other tables, which are skipped below.
         for event in
             stored_identities(session, slots, any_place, |_| Some(&table.config), |_| Some(table))
                 .await?
         {
-            // Skip the events of the relay's other tables. An unknown name is accepted, because it
-            // may be this table's former name.
+            // Skip the relay's other tables. An unknown name is accepted, because it may be this
+            // table's former name.
             if !may_be_table(UNKNOWN_OID, &event.table.to_string(), table, state) {
                 continue;
             }
             let was_wanted = wanted.remove_matches(event.key);
-            // A waiting event is still parked, as opposed to skipped or a dead letter.
             if was_wanted
                 && event.is_waiting
                 && let Some(created) = event.created.or(earliest)

@@ -35,12 +35,10 @@ use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 pub struct Cleaning {
     table: CleanedTable,
     source: PostgresConfig,
-    /// The relays that read the table.
     readers: Vec<TableReader>,
     /// An SQL condition that holds while `readers` is up to date. A failover, a recovery or a new
     /// relay makes it false.
     is_current: String,
-    /// Identifies the server process on which the pass began.
     server_run: ServerRun,
     /// The comparison with the receipts, which is completed before any part is swept.
     proof: ReceiptProof,
@@ -55,6 +53,7 @@ pub struct Cleaning {
 /// A part whose sweep has not begun.
 #[derive(Debug)]
 struct PlannedPart {
+    /// Selects all rows of the part, expired or not.
     rows: Condition,
     /// The heaps of the tables or partitions to scan.
     files: Vec<TableFile>,
@@ -294,7 +293,7 @@ impl Cleaning {
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
         };
 
-        // `answer` is the older name of the log field `result`.
+        // The result is also logged under its older field name, `answer`, for compatibility.
         debug!(
             partition = partition,
             result = answer,
