@@ -142,7 +142,6 @@ impl Field<'_> {
     }
 }
 
-/// Adds the key locations of `field` and of its nested maps to `locations`, by path.
 fn collect_key_locations(field: &Field<'_>, locations: &mut HashMap<String, Location>) {
     locations.insert(field.path.clone(), field.key_location);
     if let Yaml::Map(entries) = &field.yaml {

@@ -20,9 +20,8 @@ const EVENTS_PER_TRANSACTION: u64 = 4;
 const WRITE_INTERVAL: Duration = Duration::from_millis(80);
 
 /// The number of the next event. Numbers are never reused, and with one writer their order is the
-/// commit order. No event may have the number 0, which the consumers record for an unreadable
-/// payload. Numbering starts one whole transaction later, so that dividing a number by
-/// [`EVENTS_PER_TRANSACTION`] identifies its transaction.
+/// commit order. Transaction 1 has the events 4 to 7, transaction 2 has 8 to 11, and so on.
+/// Transaction 0 is skipped, because the consumers record the number 0 for an unreadable payload.
 static NEXT_EVENT_NUMBER: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
 
 /// The writer does not pause between transactions until it has reached this number.

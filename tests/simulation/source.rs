@@ -22,9 +22,10 @@ use crate::store::Log;
 pub const MAX_BATCH: usize = 4;
 
 /// How many bytes of WAL the slot may retain during an outage before the relay parks events. Only
-/// unrelated writes can exceed it, because the simulated transactions are tiny. Parking writes WAL
-/// too, so the relay parks at most one byte for every ten bytes of WAL that are written during the
-/// outage. A tenth of this budget is enough for one event.
+/// unrelated writes can exceed it, because the simulated transactions are tiny.
+///
+/// The value is large enough to let the relay park one event. Parking writes WAL too, so the relay
+/// parks at most a tenth as many bytes as were written during the outage.
 pub const WAL_BUDGET: u64 = 10_000;
 
 /// The transaction ID of the rows of a table read. It imitates an ID that was restored from another
@@ -138,9 +139,8 @@ impl Wal {
         self.visible_until = None;
     }
 
-    /// Returns the position up to which the standby has every write. Returns `None` while the
-    /// standby is missing, and during a table read, in which the relay does not wait for its
-    /// writes to reach the standby.
+    /// Returns the position up to which the standby has every write, or `None` without a standby.
+    /// A table read also gets `None`, because it does not wait for the standby.
     pub fn durable_position(&self) -> Option<Position> {
         let is_standby_missing = self.visible_until.is_some();
         if is_standby_missing { None } else { self.barrier() }

@@ -128,7 +128,7 @@ impl Resender {
         self.resume_at =
             request.rate.map(|rate| Instant::now() + Duration::from_secs(rows.len() as u64) / rate);
 
-        // `to` is the destination that the operator has chosen in place of the routed one.
+        // `extension` has the newer options. Its `to` replaces the routed destination.
         let is_redirected = request.extension.to.is_some();
         if is_redirected && !rows.is_empty() {
             let event = |row: &Row| {
@@ -145,7 +145,6 @@ impl Resender {
             let header =
                 pairs::encode(&[(RESENT_HEADER, Some(request.asked_at.to_string().as_bytes()))]);
             let rows_with_header = rows.iter().map(|row| (row, Some(&*header))).collect();
-            // `send` returns how many rows it has passed to the relay.
             state.sent += feed.send(topic, rows_with_header).await;
             queue_resend_progress(feed, state);
         }
@@ -169,7 +168,8 @@ impl Resender {
             (scan, Selection::default())
         });
 
-        // This is `None` before the topic's first chunk. After a restart, it is ahead of the scan.
+        // The resend has already sent this topic's rows up to this cursor, if any. A restarted scan
+        // begins before it.
         let sent_up_to = state.current.as_ref().map(|(_, cursor)| *cursor);
         if request.is_canceled && state.canceled_at.is_none() {
             // `canceled_at` is not a time, but the cursor that the resend had reached. No key is
@@ -212,8 +212,8 @@ fn current_progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
     let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
     ResendProgress {
         asked_at: request.asked_at,
-        // An older relay ignores `request.extension`, which has options such as a redirect. This
-        // flag tells the `resend` command that the running relay has understood them.
+        // This flag tells the `resend` command that the relay has understood `request.extension`,
+        // which older relays ignore.
         is_extended: request.is_extended(),
         waits: None,
         ..known.unwrap_or_default()

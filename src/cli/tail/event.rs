@@ -52,7 +52,6 @@ pub(super) struct TailedEvent<'a> {
     decoded_payload: Option<Box<RawValue>>,
 }
 
-/// Explains why an event would not be sent.
 struct NotSent {
     reason: Failure,
     /// What the relay would do with an undeliverable event. It is `None` if the configuration
@@ -78,8 +77,6 @@ impl<'a> TailedEvent<'a> {
     ) -> Self {
         let routed = match router.route(row.clone(), &transaction) {
             Routed::Deliver(event) => {
-                // `event.sink` wraps an index into the configuration's list of sink names and
-                // settings.
                 let sink = config.sinks.get(usize::from(event.sink.0));
                 Ok((sink.map_or("", |(name, _)| name), event))
             }

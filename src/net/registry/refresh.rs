@@ -84,8 +84,8 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
     }
 }
 
-/// Fetches the new versions of `subject`, and records the result in `subjects`, the collection that
-/// it belongs to.
+/// Fetches the new versions of `subject`. It records them in `subjects`, along with any
+/// [encryption hold](crate::schema#terms).
 async fn refresh_subject(
     source: VersionSource<'_>,
     subjects: &Subjects,

@@ -38,9 +38,9 @@ pub struct OtherStatus {
     column: String,
     unsent: String,
     sent: String,
-    /// SQL conditions that also select the rows that had an other status, and were then *reset* to
-    /// `unsent`. Only a relay that polls by the status column sends an updated row, so with any
-    /// other relay a reset row may still be undelivered.
+    /// SQL conditions for the rows that had an other status, and were then *reset* to `unsent`.
+    /// They may still be undelivered, because a relay notices that update only if it polls by the
+    /// status column.
     reset_conditions: Vec<String>,
 }
 
@@ -119,14 +119,13 @@ impl OtherStatus {
     pub fn fix(&self, mode: SourceMode) -> String {
         let accept = self.set_status_sql(&self.sent);
         match mode {
-            // The relay polls the table, and sends every row that is `unsent`.
             SourceMode::Table => {
                 format!(
                     "to send them: `{}`; to treat them as sent: `{accept}`",
                     self.set_status_sql(&self.unsent)
                 )
             }
-            // The WAL source sends only inserts, so updating the status would not send the rows.
+            // The WAL source sends only inserts, so the rows need a resend instead of an update.
             SourceMode::Wal => format!(
                 "send those that are undelivered with `{RESEND} --id ID`, with --only if the table has no order (setting them to {} does not send them); then treat all as sent: `{accept}`",
                 self.unsent

@@ -63,7 +63,7 @@ impl Attempt {
 }
 
 impl SignedTransport {
-    /// Tests that `endpoint` accepts connections, without sending a request.
+    /// Creates the transport if `endpoint` accepts connections. It sends no request.
     pub(super) async fn connect(
         endpoint: &str,
         credentials: Arc<CredentialCache>,
@@ -228,8 +228,7 @@ fn with_amazon_fix(failure: Failure) -> Failure {
         failure
             .fix("check the network, the sink's region, and the setting that selects its endpoint")
     } else if failure.error_code() == Some("connect") {
-        // This code with another fix means that the proxy has refused the connection. That fix
-        // suits every sink.
+        // The proxy has refused the connection, and the fix for that suits every sink.
         failure
     } else {
         failure.fix("check the sink's `endpoint`, or set `AWS_CA_BUNDLE` to a PEM file with its CA")

@@ -219,9 +219,9 @@ async fn the_relay_resumes_after_pg_upgrade() {
     assert!(!relay.log().contains("upgraded"));
 }
 
-/// Only confirming frees WAL. The relay must therefore keep confirming despite a read-only state
-/// table or a lack of connections, or the disk would fill. When it reconnects, it must not mistake
-/// its advanced slot for a recreated one.
+/// The relay must keep confirming despite a read-only state table or a lack of connections, or the
+/// retained WAL would fill the disk. When it reconnects, it must not mistake its advanced slot for
+/// a recreated one.
 async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) {
     // Autovacuum is off because an ANALYZE makes pgoutput describe the table again. The relay would
     // then hold back the next row until the guard has checked the catalog, which the guard
@@ -262,8 +262,8 @@ async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) 
 /// The first row of a table waits for a catalog check, which needs the guard's connection.
 async fn a_server_without_free_connections_does_not_stall_the_stream(server: Server) {
     let fixture = Fixture::new(Database::create(server, "full").await).await;
-    // The guard tries to replace its connection once per `wal_sender_timeout`. A shorter timeout
-    // would make the test unreliable: the relay ends its session after a stall of half the
+    // Lower `wal_sender_timeout`, which makes the guard try to replace its connection after 12 s.
+    // Less would make the test unreliable: the relay ends its session after a stall of half the
     // timeout, and the connection limit would prevent a new session.
     let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&settings).await;
@@ -346,8 +346,7 @@ impl Fixture {
         Self { settings, topics, database }
     }
 
-    /// Commits one event of the order `a` for each of `numbers`, with the payload that `payload`
-    /// returns.
+    /// Commits one event of the order `a` for each of `numbers`.
     async fn insert(&self, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
             self.database.insert("order", "a", n).await;

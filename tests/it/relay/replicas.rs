@@ -2,7 +2,7 @@
 //!
 //! | Submodule | Tests |
 //! |---|---|
-//! | `reload` | A reload keeps the stream, and the command reports the other configurations |
+//! | `reload` | A reload keeps the stream, and reports the instances with another configuration |
 //! | `status` | What a standby says about the whole relay, in `status` and in the console |
 //! | `requests` | Retries and skips that a standby forwards to the active instance |
 //! | `crashes` | Forwarded requests during which an instance dies |
@@ -66,7 +66,6 @@ const ADD_ORDER_COLUMNS_SQL: &str = "
 /// The HTTP status with which a webhook rejects an event, so that the relay parks it.
 const REJECTED: u16 = 422;
 
-/// How the relay reads the outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Wal,
@@ -154,9 +153,9 @@ impl Fixture {
         json!({"skip": {"filter": {"ids": [id]}, "reason": "a test", "by": "ann"}})
     }
 
-    /// Makes `standby` skip the invoice 2, and asserts that the invoice 1 is still parked. The
-    /// request row holds one request at a time, so this proves that an earlier request to skip the
-    /// invoice 1 can no longer run.
+    /// Asserts that the caller's earlier request to skip invoice 1 can no longer run. To prove
+    /// that, `standby` skips invoice 2, which overwrites the request row, and invoice 1 must still
+    /// be parked.
     async fn assert_only_a_later_skip_runs(&self, standby: &Instance) {
         let request = self.skip_request(2).await;
         // The request row stays busy for some seconds if the sender of the earlier request has

@@ -24,7 +24,7 @@ use crate::primitives::timestamp::Timestamp;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct AuditCursor {
-    /// The progress in each file, by its OID.
+    /// How far each file was compared, by its OID.
     files: BTreeMap<u32, FileCursor>,
     /// The rows committed before this time have been compared.
     pub(super) until: Option<Timestamp>,
@@ -95,8 +95,8 @@ impl TableAudit {
         // The closure returns `None` if the file need not be read.
         let rows_to_compare = |file: &TableFile| {
             let first_new_xid = valid_cursor(file).map_or(0, |cursor| cursor.xid);
-            // This `Progress` only serves to build the SQL for the rows whose `xmin` is
-            // `first_new_xid` or later.
+            // Select the rows whose `xmin` is `first_new_xid` or later. `Progress` builds that SQL
+            // from its `horizon`, which is unrelated to the receipt horizon.
             let compared = Progress { horizon: first_new_xid, ..Progress::default() };
             let is_new = Condition::from_sql(compared.past_horizon_sql());
             match &expiring {
@@ -114,8 +114,7 @@ impl TableAudit {
         };
         let cursor = AuditCursor {
             files: files.iter().map(next_cursor).collect(),
-            // `until` never moves back. If `processed_until` is unknown (`None`), `max` keeps the
-            // previous value.
+            // `until` never moves back, even if `processed_until` is unknown (`None`).
             until: scope.processed_until().max(previous.until),
             cutoff: cutoff.or(previous.cutoff),
             next_scan: previous.next_scan,

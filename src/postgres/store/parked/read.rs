@@ -148,8 +148,8 @@ pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Fa
 /// Loads one page of events from each queue, starting at its place in `page_starts`.
 ///
 /// Queues are read in that order until the events total `max_bytes`, but at least one event is
-/// loaded. A queue that did not fit gets no page, and must be requested again. One that no longer
-/// exists gets an empty page, unless it comes after the last queue that had events to load.
+/// loaded. An empty page means that its queue no longer exists. A queue without a page may not have
+/// fit, and must be requested again.
 ///
 /// Columns get their roles from the current configuration. If their table is no longer configured,
 /// they have none.
@@ -226,8 +226,8 @@ async fn add_declarations(
 ///    rows have that place, a parked one wins.
 /// 3. `unit` has up to `$4` events of that queue. That is one more than a page, and the extra event
 ///    only supplies the next place.
-/// 4. `found` adds `total`, the running sum of the sizes. `$5` limits it, except for the very first
-///    event, whose `total` is its size.
+/// 4. `found` adds `total`, the running sum of the sizes, which `$5` limits. The condition
+///    `total = size` exempts the very first event.
 /// 5. `event` fetches each remaining row in full by its `ctid`. `OFFSET 0` keeps the planner from
 ///    turning that lookup into a join.
 ///

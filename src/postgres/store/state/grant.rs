@@ -64,9 +64,9 @@ impl State {
         }
     }
 
-    /// Whether this deployment lets the relay read its tables: some table is readable, and every
-    /// other one still awaits its grant. Once a table's wait has expired, no new table waits until
-    /// that table becomes readable.
+    /// Whether a new table is likely to get its grant: some table is readable, and all unreadable
+    /// ones are still waiting. An expired wait thus prevents new waits until its table becomes
+    /// readable.
     fn expects_grants(&self, catalog: &Catalog) -> bool {
         let tables = &catalog.tables;
         tables.values().any(|table| table.may_select())

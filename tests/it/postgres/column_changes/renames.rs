@@ -24,7 +24,6 @@ in_each_mode!(
 );
 on_postgres!(polling_follows_its_status_column);
 
-/// The words that every warning about an old name has.
 const OLD_NAME_WARNING: &str = "is now `";
 
 async fn every_used_column_is_followed_with_a_warning_until_it_is_configured(mut fixture: Fixture) {
@@ -109,8 +108,9 @@ async fn repeated_renames_a_new_type_and_a_rollback_are_followed(mut fixture: Fi
     assert!(errors.is_empty(), "an old name is only a warning: {errors:?}");
 }
 
-/// The settings `columns` and `order_by` change to `job_id` in the same deployment as the column.
-/// Older rows have no `job_id`, and must take their key from `order_id` instead of `aggregate_id`.
+/// The table has an unused column `aggregate_id`, the default name of the key. One deployment
+/// renames the real key to `job_id`, in the table and the settings. Older rows have no `job_id`,
+/// and must still take their key from `order_id`.
 async fn an_unused_column_with_the_default_name_never_becomes_the_key(mut fixture: Fixture) {
     fixture.sql.run("ALTER TABLE outbox ADD aggregate_id text DEFAULT 'unused'").await;
     fixture.paste_table_setting("order_by: [order_id]");
@@ -168,7 +168,7 @@ async fn a_rename_is_followed_in_a_restored_dump(mut fixture: Fixture) {
     fixture.run_command(&format!("pgoutbox recover --url {admin_url}"));
     fixture.write_events().await;
     fixture.end_deployment().await;
-    // The recovery repeats the delivered rows, which `finish` does not allow.
+    // These steps replace `finish`, which would reject the duplicates that the recovery sends.
     fixture.deliver_scheduled_and_parked_events().await;
     fixture.assert_resend_is_identical().await;
 }

@@ -54,7 +54,7 @@ pub(super) struct KeyBatch {
     keys_being_read: Vec<i64>,
     /// The rows in flight, by the sequence number under which the core reports their outcomes.
     in_flight: HashMap<ResendTicket, SentRow>,
-    /// The next page tells the core to stop noting the live events of these keys.
+    /// The keys that the core no longer needs to watch.
     keys_to_unwatch: Vec<u64>,
     /// The transactions of the noted live events, which the next read must see.
     noted_xids: Vec<u32>,
@@ -115,9 +115,8 @@ impl KeyBatch {
             last.remove();
         }
 
-        // Move the cursor past the leading keys that are finished. If a key has further rows that
-        // only the next batch will list, `checkpoint` instead puts the cursor within that
-        // key.
+        // Move the cursor past the leading keys that are finished. It stays within a key whose
+        // remaining rows belong to the next batch.
         while let Some(first) = self.replays.first_entry()
             && first.get().is_finished()
         {
@@ -215,8 +214,8 @@ impl KeyBatch {
         for (&key, read) in requested_keys.iter().zip(rows) {
             let Some(replay) = self.replays.get_mut(&key) else { continue };
             range.begin_key(key);
-            // After a failure, the core withholds the key's later resent events. Once every row
-            // that was read is settled, the page tells the core to resume the key.
+            // After a failure, the core withholds the key's later resent events. Tell it to resume
+            // the key once all of the key's previously read rows are settled.
             if replay.is_idle() {
                 page.resumed.extend(replay.key().ordering_key);
             }
@@ -260,8 +259,8 @@ impl KeyBatch {
         }
         pacing.on_read(read_count, requested_keys.len(), paced_count, now);
 
-        // `page.ended` lists the keys whose known rows are all sent. The core answers each with the
-        // live events that it has noted.
+        // `ended` asks the core for the noted live events of the keys whose known rows are all
+        // sent. `finished` tells it to stop watching keys.
         for replay in self.replays.values_mut().filter(|replay| replay.needs_catch_up()) {
             replay.on_catch_up_requested();
             page.ended.extend(replay.key().ordering_key);
@@ -288,9 +287,9 @@ impl KeyBatch {
             ResendResult::Acknowledged { concurrency } => {
                 pacing.on_acknowledged(now - sent.sent_at, *concurrency);
             }
-            // If the receiver may deduplicate, the core withholds the key's later events after a
-            // rejection (`pauses_key`). The rejection is then stored, so that the row is not sent
-            // again after a restart. See `JobRange::add_rejection` for the reason.
+            // Store the rejection, so that a restart omits the row. A deduplicating receiver could
+            // otherwise accept it then, and discard the key's later events as duplicates.
+            // `pauses_key` is set only for such a receiver.
             ResendResult::Rejected(..) if outcome.pauses_key => {
                 if replay.key().ordering_key.is_some()
                     && let Some(row) = replay.rows().get(sent.index)

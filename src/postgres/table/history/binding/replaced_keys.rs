@@ -35,8 +35,7 @@ impl ColumnResolver {
         }
     }
 
-    /// Returns the pairs of a new and an old key column in `row`, except where `former_columns`
-    /// accepts the rows as they are.
+    /// Returns the pairs of a new and an old key column in `row`.
     pub(super) fn replaced_keys(&self, row: &NumberedRow<'_>) -> Vec<ReplacedKey> {
         // This becomes the `former_columns` setting that the printed fix proposes.
         let mut proposal = self.config.former_columns.clone();
@@ -48,7 +47,8 @@ impl ColumnResolver {
             let is_accepted = [name, self.current_name(name)]
                 .into_iter()
                 .any(|it| advice::accepts_null(&self.config.former_columns, it));
-            // The pair is also needless if this row takes the name's value from another column.
+            // Skip the column if a `null` entry accepts the rows, or if this row takes the name's
+            // value from another column.
             if is_accepted || self.find(row, used) != Some(index) {
                 continue;
             }
@@ -108,9 +108,9 @@ impl ColumnResolver {
             let Some(name) = history.latest_name(old) else { continue };
             let is_declared =
                 advice::chain(&self.config.former_columns, key_name).skip(1).any(|it| it == name);
-            // A predecessor is older than the key column, and so has a lower number. A migration
-            // must have added the key column. If the key column itself once had this name, an entry
-            // for it in `former_columns` describes a rename and not a replacement.
+            // The key column can replace `old` only if a migration added it after `old`, which gave
+            // it a higher number. If the key column was itself once called `name`, then
+            // `former_columns` describes a rename instead.
             let may_be_replaced =
                 old < number && history.was_added(number) && !history.has_had_name(number, name);
             let is_suspected = is_declared || (replaces_dropped && !self.current.contains(old));
