@@ -205,9 +205,8 @@ struct Session {
 }
 
 impl Session {
-    /// Runs the session's activities until the relay ends it or one fails, which is reported on
-    /// `failed`. Once the relay has ended the session, this stores the final progress, and
-    /// releases the locks and the lease.
+    /// Runs the session's activities, and sends the first failure to `failed`. Once the relay has
+    /// ended the session, this stores the final progress, and releases the locks and the lease.
     async fn run(
         self,
         reader: Reader,
@@ -260,8 +259,8 @@ impl Session {
             sleep(self.connected.outbox.config.lease / 3).await;
             let progress = self.ledger.lock().stored_progress.clone();
             match table.renew(&self.locks, &progress).await {
-                // A renewal returns a lock that someone else holds or has just changed. Only a
-                // second such conflict in a row counts, because the first may come
+                // On a conflict, `renew` returns the lock that someone else holds or has just
+                // changed. Only the second conflict in a row counts, because the first may come
                 // from an earlier write of this relay that took effect late.
                 Ok(Some(foreign_lock)) if previous_renewal_conflicted => {
                     return Failure::transient(format!(

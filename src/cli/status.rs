@@ -68,7 +68,6 @@ pub(super) struct StatusArgs {
     verbose: bool,
 }
 
-/// What the command prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     Json,
@@ -141,15 +140,13 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-/// Suggests `--url` for a file that cannot be loaded, because a relay that has refused to reload it
-/// keeps running.
+/// Suggests `--url` when the configuration file cannot be loaded. The relay may still answer,
+/// because it keeps running after a failed reload.
 fn with_url_fix(failure: Failure) -> Failure {
     failure.fix("to ask a running relay without the file: `pgoutbox status --url http://HOST:PORT`")
 }
 
-/// The relay to query, and the format in which to print its status.
 struct StatusCommand {
-    /// The relay's HTTP endpoint.
     peer: RelayPeer,
     /// The identity that the answering relay must have. It is only known if the address comes from
     /// the configuration.

@@ -170,9 +170,9 @@ impl Walk<'_> {
     /// tolerated failure is a lock timeout while a relay is frozen or cut off from PostgreSQL.
     /// Any other is returned as an error.
     ///
-    /// The error blames the relay for disturbing the application, because the test's other SQL
-    /// sessions cannot: they hold no lock that this connection needs, and cause no
-    /// serialization failure, since they override the database's default isolation level.
+    /// Such an error blames the relay, because the test's other SQL sessions cannot make `sql`
+    /// fail. They hold no lock that it needs. They also cause no serialization failure, because
+    /// they always use READ COMMITTED.
     pub fn run_as_application(&mut self, sql: &str) -> Result<bool> {
         let Err(error) = self.application.execute(sql) else { return Ok(true) };
         self.application.execute("ROLLBACK")?;

@@ -52,7 +52,7 @@ impl ReshardPlan<'_> {
         // relay's publication would be lost.
         if is_wal_mode && self.current_count == 1 {
             let unsharded = self.config.for_shard(Shard::UNSHARDED);
-            // The empty list adds no table OIDs to the configured tables.
+            // Read only the configured tables.
             let catalog = Catalog::read(session, &unsharded.source, /* known */ Vec::new()).await?;
             let coverage = preflight::coverage(session, &unsharded, &catalog).await?;
             if let Some((table, restriction)) = coverage.restricted.first() {
@@ -85,8 +85,8 @@ impl ReshardPlan<'_> {
                 // key in the old one.
                 table.resolver.check_shard_column(&key.column)?;
             }
-            // Without a shard key, the new relay is unsharded. A filter in its publication would
-            // omit rows that the shards deliver.
+            // When the shards merge into one relay, its tables have no shard key. A filter in its
+            // publication would omit rows that the shards deliver.
             if table.shard_key.is_none()
                 && let Some(filter) = &table.filter
             {

@@ -80,11 +80,10 @@ impl Keeper {
             // Before late rows enter the sent log, store the new page number, without moving the
             // cursors.
             //
-            // A new session deletes the parked events of the stored page and all later ones,
-            // because it expects to read their rows again. A late row is read again
-            // only by a sweep, however, and a sweep ignores the rows in the sent log. A crash after
-            // writing the sent log, with the old page number still stored, would
-            // therefore lose a late row whose event was parked.
+            // A new session deletes every parked event whose page number is at least the stored
+            // `position`, because it expects to read those rows again. But only a sweep reads a
+            // late row again, and a sweep ignores the rows in the sent log. If the sent log were
+            // written first, a crash could therefore lose a late row whose event was parked.
             let stored = self.ledger.lock().stored_progress.clone();
             self.save(Progress { position: self.settled.progress.position, ..stored }).await?;
         }

@@ -19,7 +19,7 @@
 //! - With *slow start*, which Kafka uses, a lane admits one event at a time until its first
 //!   acknowledgement, and then has no limit. Kafka keeps an idempotent producer's records in order
 //!   by their sequence numbers, but accepts any sequence number from a producer that it does not
-//!   know yet. It could therefore write a second event although it has rejected the first.
+//!   know yet. Without slow start, it could reject the first event and still write the second.
 //! - Other sinks *return* an individual failed delivery, as after a nack, and it is
 //!   [requeued](DeliveryQueue::requeue). Their lanes have a fixed limit on events in flight. With a
 //!   limit of one, no later event is in flight when an earlier one fails, so none can overtake it.

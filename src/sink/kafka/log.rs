@@ -379,8 +379,8 @@ async fn start_token_renewal(
     config: &KafkaConfig,
     client_id: &str,
 ) -> Result<Option<Arc<LoginRenewal>>, Failure> {
-    // Without this check, `LoginRenewal` could start to watch a password file, and the wait below
-    // would last until it changes.
+    // `LoginRenewal` also watches password files. Do not start it for those, because the wait below
+    // would last until the file changes.
     if config.tokens.is_none() {
         return Ok(None);
     }

@@ -63,8 +63,8 @@ pub(crate) struct SinkDriver {
     /// The number of each rejected event, with the reason.
     pub(crate) poison: Vec<(u64, Failure)>,
     pub(crate) returned: Vec<ReturnedEvent>,
-    /// The in-flight events that the sink has taken back from its client, and that the broker is
-    /// certain never to receive.
+    /// The events that the sink gave up in a reset, if it knew that the broker would never get
+    /// them.
     pub(crate) withdrawn: Vec<u64>,
     /// How often the sink has discarded its in-flight events and asked for them to be enqueued
     /// again.
@@ -119,8 +119,8 @@ impl SinkDriver {
         self.retry_parked();
     }
 
-    /// Asks the sink to stop transmitting its in-flight events and hand them back, as the relay
-    /// does during an outage.
+    /// Asks the sink to give up its in-flight events, as the relay does during an outage. The sink
+    /// answers with a reset.
     pub(crate) fn recall_in_flight(&mut self) {
         self.sink.withdraw_all();
     }
@@ -207,8 +207,6 @@ impl SinkDriver {
         for report in reports {
             match report {
                 Report::Outcome(id, outcome) => self.record_outcome(id, outcome, now),
-                // The sink has given up its events in flight. They are queued again, and `pace`
-                // says how many may be sent at once.
                 Report::Reset(pace) => {
                     self.order.reset(pace, now);
                     self.resets += 1;
@@ -239,7 +237,6 @@ impl SinkDriver {
             }
         }
 
-        // Resume the lanes whose retry delay has passed, and send without queuing any new event.
         self.order.resume_due_lanes(now);
         self.queue_and_send([]);
     }

@@ -37,9 +37,9 @@ pub(super) struct OutboxTables<'a> {
 }
 
 impl<'a> OutboxTables<'a> {
-    /// Describes the configured outbox tables. Fails if a table cannot be read or lacks a
-    /// configured column. `topic` is the value of `--topic`: a table under a column hold is no
-    /// error if no route can send its events there.
+    /// Describes the configured outbox tables. Fails if a table cannot be read, lacks a configured
+    /// column, or is under a column hold. With a `topic`, from `--topic`, a hold matters only if
+    /// the table's events can be routed there.
     pub(super) async fn read(
         session: &'a SqlSession,
         config: &Config<PostgresConfig>,
@@ -89,9 +89,10 @@ impl<'a> OutboxTables<'a> {
         let column = escape_identifier(&table.id_column);
         while !ids.is_empty() {
             // Sort the rows by the 1-based position of their ID in `ids`, which the page returns as
-            // `row.place`. The position is 0 if the ID is equal in SQL but spelled
-            // differently, as an uppercase UUID is, and such a row is ignored. `concat`
-            // converts the ID to text. Both sides are trimmed, because a header may hold a
+            // `row.place`. The position is 0 if the ID is equal in SQL but spelled differently, as
+            // an uppercase UUID is, and such a row is ignored.
+            //
+            // Compare the IDs as text without trailing spaces, because a header may hold a
             // `char(n)` with or without its padding.
             let trimmed = text_array(ids.iter().map(|id| id.trim_end_matches(' ')));
             let position_in_ids =

@@ -1,8 +1,8 @@
 //! Decides where in a schedule table's index each round starts its scan.
 //!
-//! While an old snapshot holds back vacuum, the entries of moved and canceled rows stay at the
-//! start of the index, and a *full scan* from there visits them all. Full scans then run less
-//! often, and other scans start after the dead entries.
+//! While an old snapshot holds back vacuum, the dead entries of moved and canceled rows stay at the
+//! start of the index. They slow down a *full scan*, which starts there. The cursor therefore
+//! postpones full scans when they are slow, and starts the other scans after the dead entries.
 //!
 //! A round visits a limited number of rows, so a scan can take several rounds to get past the
 //! blocked ones.
@@ -17,9 +17,8 @@ const INDEX_START: &str = "'-infinity', -9223372036854775808";
 /// twentieth of the time.
 const FULL_SCAN_PAUSE_FACTOR: u32 = 20;
 const MAX_FULL_SCAN_PAUSE: Duration = Duration::from_secs(60);
-/// While a scan needs further rounds, the next full scan is postponed to at least this long after
-/// each round. A full scan would return to the start of the index, so the unfinished scan would
-/// never get past the blocked rows.
+/// The minimum time from a round that leaves its scan unfinished to the next full scan. Without it,
+/// full scans could keep returning to the start of the index, and never get past the blocked rows.
 const MIN_PAUSE_WHILE_UNFINISHED: Duration = Duration::from_secs(1);
 
 /// The size limit of [`ScanStart::blocked_keys`], which each round sends to the server.
@@ -84,9 +83,8 @@ impl ScanCursor {
         }
         let was_full_scan = began >= self.next_full_scan;
         if was_full_scan || hit_scan_limit {
-            // Postpone the next full scan by a multiple of this round's duration. If this round
-            // began a full scan, `remaining_pause` is zero. If it continued an
-            // unfinished scan, its pause is added to what remains from the earlier rounds.
+            // Postpone the next full scan by a multiple of this round's duration. The pauses of an
+            // unfinished scan's rounds add up.
             let remaining_pause = self.next_full_scan.duration_since(began);
             let pause = remaining_pause + scan_time.saturating_mul(FULL_SCAN_PAUSE_FACTOR);
             let min_pause =

@@ -110,9 +110,8 @@ impl RowMarker {
             if self.record_leftovers(session, &catalog, &relays).await? {
                 relays = StoredState::all(session).await?;
             }
-            // `mark` is the setting that configures a status column. `lacks_leftovers` means that
-            // the state does not record the table's leftovers yet, in which case its
-            // rows must not be marked.
+            // `mark` is the setting that configures a status column. Skip a table until the state
+            // records its leftovers.
             for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
                 if let Some(state) = self.own_state(&relays).filter(|it| !it.lacks_leftovers(table))
                 {
@@ -202,10 +201,12 @@ impl RowMarker {
             return Err(conflict);
         }
 
-        // Select this relay's processed rows, except reset leftovers and the rows of parked events.
-        // `certain_events_sql` is the relay's row filter. It matches nothing if one of its columns
-        // has just been renamed, so that another relay's rows are never marked. `concat` converts
-        // the event ID to text, and a NULL to an empty string.
+        // Select the processed rows that certainly belong to this relay. While a column of its row
+        // filter has lost its name, no row qualifies, so that another relay's rows are never
+        // marked.
+        //
+        // Leave out the rows of parked events, and the leftovers that the application has reset.
+        // `concat` converts the event ID to text, and a NULL to an empty string.
         let is_due = format!(
             "{} AND {} AND NOT {} AND concat({}) NOT IN ({})",
             state.processed_sql(table),

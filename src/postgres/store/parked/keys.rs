@@ -34,10 +34,11 @@ pub struct StoredIdentity {
     pub is_waiting: bool,
 }
 
-/// Returns the identities of the events that the relays with these `slots` have stored at `places`,
-/// or of all their events if that is `None`. `config` looks up a table's configuration, which
-/// determines its creation time column. `description` looks up the table itself, if the caller has
-/// it, in case that column was renamed.
+/// Returns the identities of the events that the relays with these `slots` have stored. If `places`
+/// is given, only the events at those places are returned.
+///
+/// `config` looks up a table's configuration, which determines its creation time column.
+/// `description` looks up the table itself, if the caller has it, in case that column was renamed.
 pub async fn stored_identities<'a>(
     session: &SqlSession,
     slots: &[String],
@@ -52,9 +53,8 @@ pub async fn stored_identities<'a>(
             let (positions, ordinals) = place_arrays(places);
             // This formats an array literal, such as `'{0/10,0/28}'`.
             let positions = literal(&format!("{{{}}}", positions.join(",")));
-            // The condition pairs each slot (`relay.slot`) with each place (`place`). For each
-            // pair, this subquery looks the rows up in the primary key. The outer query
-            // then fetches them by their `ctid`.
+            // Look up each combination of slot and place in the primary key, and select the rows
+            // found by their `ctid`.
             let rows_at_place = rows_at_place_sql("relay.slot", "place");
             format!(
                 "ctid = ANY (ARRAY(

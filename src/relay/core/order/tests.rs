@@ -2,8 +2,7 @@
 //! histories.
 //!
 //! `reset` returns the number of deliveries that were in flight, and `next_due` is the end of the
-//! earliest pause of a lane. After a reset with `Pace::OneByOne`, each lane has at most one event
-//! in flight.
+//! earliest pause of a lane.
 //!
 //! The events are numbers. Most tests push them from 0 upwards, so that each equals its delivery
 //! ID.
@@ -130,7 +129,7 @@ fn a_lane_continues_after_some_of_its_events_are_removed() {
         order.push(id, LANE, OPEN, now);
     }
     assert_eq!(send_ready(&mut order), [0]);
-    // Event 0 is in flight, so it cannot be taken.
+    // Event 0 cannot be taken, because the sink has it in flight.
     assert_eq!(take(&mut order, &[0, 1, 3], now), [1, 3], "one is with the sink");
     order.settle(DeliveryId(0), ACKNOWLEDGED, now);
     assert_eq!(send_ready(&mut order), [2]);
@@ -486,8 +485,7 @@ proptest! {
                     prop_assert!(settled.contains(other) || in_flight.contains(other), "{other} < {id}");
                 }
                 let in_flight_in_lane = in_flight.iter().filter(|other| lane_of[other] == lane).count();
-                // A lane is "cold" until its first acknowledgement since the start or the last
-                // reset.
+                // A lane is "cold" from the start or a reset until its next acknowledgement.
                 if !acknowledged_lanes.contains(&lane) {
                     prop_assert_eq!(in_flight_in_lane, 0, "a second one in a cold lane");
                 }
@@ -527,7 +525,7 @@ fn fixed_limit_step() -> impl Strategy<Value = FixedLimitStep> {
     ]
 }
 
-/// A model of a broker that returns deliveries one by one, together with the queue under test.
+/// A model of a broker that can fail individual deliveries, together with the queue under test.
 struct Broker {
     order: DeliveryQueue<u64>,
     now: Instant,

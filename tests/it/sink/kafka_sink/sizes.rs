@@ -4,8 +4,6 @@
 //! A rejection by the broker makes the sink replace its producer, which the driver counts in
 //! `resets`. The sink avoids that cost by rejecting an event itself if it knows the final size,
 //! which it does only without compression. `setup::start` starts a sink that does not compress.
-//!
-//! The driver's `policy` says whether it parks or drops a rejected event.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -144,9 +142,9 @@ async fn only_a_few_oversized_compressed_events_are_tried_on_the_broker() {
         driver.resets - resets_before
     );
 
-    // The events that the broker has rejected are poison. The sink rejects the other large events
-    // without sending them. It cannot know their compressed size, so it reports them only as
-    // `maybe_too_large`.
+    // `driver.poison` lists all rejections, but only the broker's have the class `Poison`. The sink
+    // rejects the other large events without sending them. It cannot know their compressed size, so
+    // it reports them only as `maybe_too_large`.
     let is_poison = |failure: &Failure| failure.class() == FailureClass::Poison;
     assert!(driver.poison.iter().any(|(_, failure)| is_poison(failure)));
     let suspected = driver.poison.iter().find(|(_, failure)| !is_poison(failure));
