@@ -173,7 +173,6 @@ pub async fn plan(
             skipped.push(SkippedRows::between(table, &state_before, state));
         }
     }
-    // Count the skipped rows for the notice, without appending a reason to its text.
     let reason_suffix = "";
     let skipped = SkipNotice::count(&session, source, catalog, &skipped, reason_suffix).await;
 
@@ -345,10 +344,9 @@ impl RecoveryRequest {
 
     /// Applies the new progress, the condition and the excluded events to one table.
     ///
-    /// A `Selection` is an SQL condition that restricts the backfill of a pinned table. An entry's
-    /// `closed_gap` remembers a finished backfill. The relay repeats that backfill if the slot
-    /// sends one of its rows again and then omits the later rows of the same key, because that key
-    /// would end on an old event.
+    /// A [`Selection`] restricts the table's backfill. The entry's `closed_gap` records the latest
+    /// backfill, which the relay may repeat so that no key ends on an old event. The module
+    /// `store::state::repeat` explains when.
     fn apply_to_table(&self, state: &mut State, table: &Table) {
         let oid = table.oid;
         let new_progress =
@@ -375,8 +373,8 @@ impl RecoveryRequest {
         if new_progress.is_some() || needs_pin_for_exclusions {
             state.pin(oid, Repair::Requested, PIN_REASON);
         }
-        // The rows that the operator excludes need no receipt, so the receipt horizon starts over.
-        // It is removed here, and `apply` sets a new one.
+        // Restart the receipt horizon, because each of these requests can leave rows unsent, and
+        // such rows need no receipt. The horizon is removed here, and `apply` sets a new one.
         if new_progress.is_some() || self.options.accept || !excluded_ids.is_empty() {
             state.edit_entry(oid, |entry| entry.horizon = None);
         }

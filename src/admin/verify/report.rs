@@ -86,7 +86,8 @@ pub struct AbsentEvents {
     pub deleted: u64,
     /// Compaction may have removed them.
     pub compacted: u64,
-    /// A route drops them, or they are processed and cannot be routed.
+    /// A route drops them. This also counts processed events that the current configuration cannot
+    /// route.
     pub dropped: u64,
 }
 

@@ -74,8 +74,7 @@ impl Init<'_> {
                 result = init.create_or_defer_slot(shard_name(shard), existing_rows).await;
             }
             // Report skipped rows even after a failure. The decision to skip them is stored, so the
-            // next `init` would not mention them. A shard with a new slot also skips
-            // the rows that were committed while that slot was created.
+            // next `init` would not mention them.
             let has_new_slot = needs_slot && result.is_ok();
             let reported = init.report_skipped(existing_rows, has_new_slot).await;
             result = result.and(reported);

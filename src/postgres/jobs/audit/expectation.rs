@@ -84,8 +84,8 @@ impl Expectation {
             && let Some(since) = self.receipts_needed_since
             && time > since
         {
-            // No transaction precedes the ID 0, so `later` selects the rows after this horizon by
-            // their creation time alone.
+            // Select the later rows by their creation time alone. A horizon also tests each row's
+            // `xmin`, but every row passes that test with `xid: 0`.
             let later =
                 Condition::from_sql(ReceiptHorizon { xid: 0, time }.later_rows_sql(&self.table));
             for shard in &mut self.shards {

@@ -111,8 +111,8 @@ pub fn grant_sql(role: &str) -> String {
     format!("GRANT SELECT, INSERT, UPDATE, DELETE ON TABLE {tables} TO {}", escape_identifier(role))
 }
 
-/// Checks that retention may run although the connected role cannot read the receipt tables, which
-/// is so only if they protect no row.
+/// Checks that the receipt tables protect no row. Only then may retention run under a role that
+/// cannot read them.
 ///
 /// It fails if the caller has found that outbox rows need receipts (`rows_need_receipts`), or if
 /// `pgoutbox.unaccounted` may list rows. The role cannot query that table, so its size on disk is

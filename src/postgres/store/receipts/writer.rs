@@ -34,9 +34,9 @@ const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 /// The time between two attempts to write while receipts are being discarded.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// After receipts were discarded, this many of the following removals exempt their events from the
-/// audit. A *removal* is a store job that deletes a batch of delivered events from
-/// `pgoutbox.parked`.
+/// A *removal* is a store job that deletes a batch of delivered events from `pgoutbox.parked`.
+/// After the writer has discarded receipts, it exempts the events of this many removals from the
+/// audit.
 ///
 /// A delivered event's receipt is written before its removal. Another removal, without this event,
 /// may already be queued at that time. So an event whose receipt was discarded is deleted by either

@@ -1,8 +1,8 @@
 //! Tells a [resend](crate::relay::core::resend) which blocked keys are worth waiting for.
 //!
 //! A resent event never overtakes the waiting events of its key. If those need an operator, the
-//! resend omits the key. After an outage, however, every active key can have parked events, and the
-//! relay delivers them without help.
+//! resend omits the key. If only an outage has delayed them, the resend waits, because an outage
+//! can block every active key, and the relay then delivers their events without help.
 
 use std::collections::HashSet;
 

@@ -412,11 +412,12 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
     assert!(readings.explain(M::SlotSecondsToFullDisk).headline.starts_with("the WAL archiver"));
 }
 
+/// The alert's fix removes the disconnected standbys from `synchronized_standby_slots`. If all are
+/// connected, it removes the one that is furthest behind.
 #[test]
 fn the_lag_alert_removes_only_the_awaited_database_standbys() {
-    // The fix removes the disconnected standbys, whose lag is `None`, from
-    // `synchronized_standby_slots`. If all are connected, it removes the one that is furthest
-    // behind. The lags are in bytes, and `remaining` lists the standbys that stay in the setting.
+    // A disconnected standby has the lag `None`. `remaining` lists the standbys that stay in the
+    // setting.
     for (lag_of_b, lag_of_c, remaining) in
         [(None, Some(900), "a, c"), (None, None, "a"), (Some(8), Some(900), "a, b")]
     {
@@ -590,6 +591,7 @@ fn faults_of_the_slot_walsender_and_publication_are_reported() {
     // The report has no `max_slot_wal_keep_size`, so all 5 GiB of retained WAL count as unlimited.
     assert_value(&readings, M::SlotUnlimitedWalBytes, 5.0 * GIB);
     let (_, explanation) = value_and_explanation(&readings, M::WalsenderSynchronous);
+    // The headline says that `synchronous_standby_names` matches the relay.
     assert!(explanation.headline.contains("matches the relay"));
     let (_, explanation) = value_and_explanation(&readings, M::PublicationGap);
     assert_eq!(explanation.fix.as_deref(), Some("ALTER …"));

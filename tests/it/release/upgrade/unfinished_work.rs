@@ -52,7 +52,7 @@ impl UnfinishedWork {
         Self { webhook: HttpMock::start(answer).await }
     }
 
-    /// Starts the webhook for the current binary, which accepts every request.
+    /// Starts the webhook for the current binary. The webhook accepts every request.
     pub(super) async fn with_accepting_webhook() -> Self {
         Self { webhook: HttpMock::start(|_| (200, String::new())).await }
     }
