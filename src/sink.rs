@@ -91,7 +91,8 @@ pub enum LaneLimit {
     /// There is no limit, because the sink writes all events in the order in which it gets them.
     Unlimited,
     /// A lane has one event in flight until its first acknowledgement, and then any number, unless
-    /// the [`Pace`] is `OneByOne`. [`Pace::Normal`] explains why Kafka needs this.
+    /// the [`Pace`] is `OneByOne`. A Kafka broker accepts any first sequence number from a new
+    /// producer, so a second batch could otherwise overtake a rejected first one.
     SlowStart,
     /// The limit is this number, at least 1. Each ordering key has a lane, which the relay discards
     /// when it is empty.
@@ -127,10 +128,6 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
     /// The sink's [`LaneLimit`] applies.
-    ///
-    /// With [`LaneLimit::SlowStart`], a lane has one event in flight until its first
-    /// acknowledgement. A Kafka broker accepts any first sequence number from a new producer, so a
-    /// second batch could otherwise overtake a rejected first one.
     Normal,
     /// A lane always has at most one event in flight, so that a rejection identifies the event that
     /// caused it.
@@ -223,8 +220,8 @@ pub trait SinkClient: Debug + Send + Sync {
     }
 
     /// Tells the sink that the oldest unconfirmed event was read at most `age` ago. The events of
-    /// that period would be sent again if the session ended now, so their destinations do not count
-    /// as idle.
+    /// that period would be sent again if the session ended now, so the Kafka sink must not
+    /// [retire](crate::sink::kafka) their topics yet.
     fn set_unconfirmed_age(&mut self, _age: Duration) {}
 
     /// Returns the topics whose partition count has changed recently, so that keys have moved.
@@ -257,7 +254,7 @@ pub trait SinkClient: Debug + Send + Sync {
 
     /// Returns the most events in one request, for a sink with a [`SinkClient::concurrency`]. The
     /// relay enqueues up to this many events of one destination and then calls
-    /// [`SinkClient::end_batch`]. The sink sends them apart from all others, and reports
+    /// [`SinkClient::end_batch`]. The sink does not mix them with other events, and reports
     /// their outcomes with [`Report::of_request`].
     fn batch_size(&self) -> usize {
         1

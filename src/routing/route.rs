@@ -37,7 +37,7 @@ pub(super) struct Route {
     /// accepts. All must hold.
     pub(super) conditions: Vec<(ValueSource, MatchConfig)>,
     pub(super) sink: SinkIndex,
-    /// Provides the destination and the message key. It is `None` if the route drops its events.
+    /// This is `None` if the route drops its events.
     pub(super) target: Option<Target>,
     /// The names of the configured headers, followed by those for CloudEvents, Avro schema IDs and
     /// the trace context. An event refers to them by index.
@@ -46,7 +46,6 @@ pub(super) struct Route {
     /// Encodes the event ID exactly as the message's ID header has it. The command `verify` needs
     /// those bytes to find the event's record in the broker.
     pub(super) id_header_encoder: Encoder,
-    /// The column with additional headers, as a JSON object or as pairs.
     headers_from: Option<ValueSource>,
     /// The indexes of the default headers, such as `id`. A pair of the same name in `headers_from`
     /// replaces them.
@@ -60,7 +59,8 @@ pub(super) struct Route {
     /// setting, they are empty.
     schema_id_prefix: Bytes,
     /// The schemas of the settings `json_schema` and `avro`, which validate the payload and encode
-    /// the key and value. Its `prefix` has the registry subject of the setting `schema`.
+    /// the key and value. This also has the registry subject of the setting `schema`, which is only
+    /// checked for encryption rules.
     pub(super) schemas: RouteSchemas,
     /// Turns the column that the setting `trace_context` names into headers for distributed
     /// tracing.

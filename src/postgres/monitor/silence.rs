@@ -10,9 +10,9 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// A shorter silence is never a stall, however often the monitor takes a sample.
+/// A shorter [`Silence`] is never a stall, however often the monitor takes a sample.
 const MIN_STALL_MICROS: i64 = 7_000_000;
-/// How long the relay has to receive the WAL that a sample has found.
+/// The time that new WAL may take to reach the relay, after a sample has found it.
 const TRANSIT_MICROS: i64 = 2_000_000;
 
 /// A period in which the relay has been behind the server, and has made no progress. A silence that

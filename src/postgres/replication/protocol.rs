@@ -121,9 +121,9 @@ pub(super) fn protocol_error(what: &dyn std::fmt::Display) -> Failure {
 /// Appends a standby status update, as a whole CopyData message, that reports `confirmed` as
 /// written, flushed and applied.
 ///
-/// The relay does not report what it has merely received as written. That would confuse monitoring,
-/// and its only effect on the server would be fewer keepalives: the server sends them unprompted
-/// only while the written and flushed positions both lag.
+/// Reporting the received position as written would confuse monitoring. Its only effect on the
+/// server would be fewer keepalives: the server sends them unprompted only while the written and
+/// flushed positions both lag.
 pub(super) fn put_status_update(
     out: &mut BytesMut,
     confirmed: Lsn,

@@ -79,12 +79,12 @@ impl AckTracker {
 
     /// Keeps the event with this number, and all later ones, from being confirmed until `barrier`
     /// is [durable](Self::on_durable). The caller has either parked the event, or removed
-    /// earlier events of its key from the store. Until then, a failover could undo that write.
+    /// earlier events of its key from the store. A failover could undo that write before it is
+    /// durable.
     ///
-    /// The barrier only has to be durable. Requiring that all events before it are settled too
-    /// could stop confirmation for good: further events commit between an event and its
-    /// barrier. If those are also parked, they have still later barriers, so each barrier would
-    /// wait for the next.
+    /// A barrier does not wait for the events before it to be settled, because that could stop
+    /// confirmation for good. For example, event B commits before the barrier of event A, and is
+    /// parked too, with a later barrier. A would then wait for B, B for the next event, and so on.
     pub fn add_barrier(&mut self, event: u64, barrier: Position) {
         // An entry is redundant if another one has the same or an earlier event, and the same or a
         // later barrier.

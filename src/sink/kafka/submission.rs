@@ -26,7 +26,6 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, Lane};
 
-/// An event, and where it is to be sent.
 pub(super) struct RecordToSend<'a> {
     pub(super) id: DeliveryId,
     pub(super) lane: Lane,
@@ -74,8 +73,8 @@ impl Producers {
     }
 
     /// Exchanges the producer expiry between `shared` and these producers, so that both have the
-    /// shorter value. `shared` learns it from the brokers' settings or the configuration, and the
-    /// producers from the offsets in their delivery reports.
+    /// shorter value. `shared` learns it from the brokers' settings or the configuration. The
+    /// producers mark it as unpredictable if a delivery report's offset suggests a lost batch.
     pub(super) fn synchronize_expiry(&self, shared: &Shared) {
         let mut pipelines = self.deliveries.pipelines.lock();
         let expiry = shared.learn_producer_expiry(pipelines.expiry());

@@ -8,7 +8,7 @@
 //!  Unknown, NeedsLookup or Closed ── a lookup finds the topic ───▶ Open
 //!  Open ── a broker rejects a lookup or all writes ──────────────▶ Closed
 //!  Open ── the topic is healthy and idle ────────────────────────▶ NeedsLookup
-//!  Any ─── the topic is idle, and deleted or has a problem ──────▶ Unknown
+//!  Any ─── an idle topic is deleted, or stays unhealthy ─────────▶ Unknown
 //! ```
 
 use std::collections::BTreeMap;
@@ -237,7 +237,6 @@ impl TopicTracker {
         self.update_stall(now);
     }
 
-    /// Recomputes `stall` from the partitions' current waits.
     fn update_stall(&mut self, now: Instant) {
         let mut stall = Stall { partitions: Vec::new(), age: Duration::ZERO, acked: 0 };
         for (partition, oldest) in self.oldest_deliveries.iter().enumerate() {
@@ -288,14 +287,14 @@ mod tests {
     fn repeated_closures_double_the_backoff() {
         let now = Instant::now();
         let mut tracker = TopicTracker::new(now);
-        // The topic's total of acknowledged events stays at 7. When it rises to 8, the backoff
-        // starts over.
+        // The topic's total of acknowledged events stays at 7 for three closures.
         let first = backoff(&mut tracker, 7, now);
         // Even the first closure needs a backoff, because each failed write replaces the producers
         // of all topics.
         assert!(first > Duration::ZERO, "each try costs the other topics a fresh producer");
         assert_eq!(backoff(&mut tracker, 7, now), 2 * first);
         assert_eq!(backoff(&mut tracker, 7, now), 4 * first);
+        // The topic has acknowledged another event, so the backoff starts over.
         assert_eq!(backoff(&mut tracker, 8, now), first, "it has taken something");
     }
 

@@ -46,6 +46,8 @@ impl Audit {
                 omitted.extend(omission_reason(&expected.state, &expected.table));
                 continue;
             }
+            // The newest rows may be exempt for now, if their creation time has no time zone. The
+            // table is then reported as partly omitted, and still compared.
             omitted.extend(postponement_reason(&expected.state, &expected.table));
             match self.compare(expected, &listed).await {
                 Ok(comparison) => {
@@ -124,7 +126,6 @@ impl Audit {
         Ok(selected)
     }
 
-    /// Reads the relay's tables, the states of its shards, and the audit's stored progress.
     pub(super) async fn scope(&mut self) -> Result<AuditScope, Failure> {
         AuditScope::read(self.session.get().await?, &self.source).await
     }

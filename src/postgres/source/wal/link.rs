@@ -29,8 +29,8 @@ pub(super) struct Link {
     pub(super) reader_iterations: AtomicU64,
     /// When the reader last knew that it holds the slot.
     pub(super) alive_at: Mutex<Option<Now>>,
-    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the
-    /// stream.
+    /// If the stream ended at a row that the server cannot send, such as one above 1 GB, this is
+    /// the row's commit LSN.
     pub(super) unsendable_commit: OnceLock<Lsn>,
     /// The walsender's process ID while the reader waits for its reply to a status update, and
     /// otherwise `None`.
@@ -40,9 +40,8 @@ pub(super) struct Link {
 
     // The guard writes the following fields.
     pub(super) permit: watch::Sender<Arc<Permit>>,
-    /// The end of the WAL, and the *WAL budget*: how much WAL the slot may retain during an outage
-    /// before the relay parks events. This is `None` if there is no budget, or if the guard
-    /// has not queried the WAL's end yet.
+    /// The end of the WAL, and the [WAL budget](crate::relay::core). This is `None` if there is no
+    /// budget, or if the guard has not queried the WAL's end yet.
     pub(super) retained_wal: Mutex<Option<RetainedLog>>,
     /// The time of the guard's latest query, if it showed that `silent_walsender` was busy
     /// decoding. This extends the reader's timeout.

@@ -6,9 +6,9 @@
 //! migration, and `assert_settled` compares the delivered records with those. `finish` does the
 //! same after it has delivered the parked and scheduled events, and resent everything.
 //!
-//! `begin_deployment` and `end_deployment` enclose a migration. The latter starts the relay if it
-//! is down. So does `end_deployment_with_hold`, which expects a hold with the given message, and
-//! returns its fix.
+//! `begin_deployment` and `end_deployment` enclose a migration. With [`Timing::RelayDown`], the
+//! relay is stopped in between. `end_deployment_with_hold` also expects a hold with the given
+//! message, and returns its fix.
 
 use serde_json::Value;
 
@@ -113,15 +113,16 @@ async fn a_reused_name_holds_until_the_operator_chooses_a_column(mut fixture: Fi
     fixture.finish().await;
 }
 
+/// `pgoutbox wait` fails at once during a hold. After the fix, it waits for the held events.
 async fn wait_fails_for_held_events_only_until_its_configuration_resolves_them(server: Server) {
     let mut fixture = Fixture::new(server, Mode::Wal, Timing::Live).await;
     fixture.start_without_parked_events().await;
     fixture.switch_writes("region", "zone");
     fixture.migrate("ALTER TABLE $table DROP region, ADD zone text").await;
     let fix = fixture.end_deployment_with_hold("has no column `region` any more").await;
-    // Without a relay, the events stay parked after the fix. Before the fix, `wait` fails at once
-    // with "parked or dead-lettered event". Afterwards, it waits for the events until its timeout.
+    // Stop the relay, so that the events stay parked after the fix.
     fixture.stop_relay().await;
+    // The message says "parked or dead-lettered event".
     let error = fixture.error_of_wait_command();
     assert!(error.contains("dead-lettered"), "{error}");
 

@@ -97,7 +97,7 @@ async fn a_staging_copy_on_the_same_server_leaves_production_alone(
         let command = without_comment.replace("orders", &name).replace("ADMIN", &admin_url);
         Relay::run_command_line(&fixture.settings, &command);
     }
-    // The copy has discarded production's events 1 and 2, which production must still deliver.
+    // The copy has discarded event 1 and the scheduled event 2. Production must still deliver both.
     assert!(fixture.sql.rows("TABLE pgoutbox.scheduled_outbox").await.is_empty());
     fixture.insert_event(3).await;
     expect_first_deliveries(&fixture.start_relay().await, &[3]).await?;

@@ -14,11 +14,9 @@ pub(super) const ACCOUNT: &str = "123456789012";
 /// The ID that the server gives to every message.
 const MESSAGE_ID: &str = "5fea7756-0ea4-451a-a703-a558b933e274";
 
-/// One request.
 #[derive(Clone)]
 pub(super) struct Call {
     service: Service,
-    /// The request's `Host` header.
     host: String,
     /// The name of the operation, such as `SendMessageBatch`.
     pub action: String,
@@ -42,7 +40,7 @@ pub(super) struct Entry {
     pub attributes: BTreeMap<String, String>,
 }
 
-/// How a response lists an entry. Only an accepted entry is stored.
+/// How a response lists an entry. The scripted server stores only accepted entries.
 #[derive(Clone, Copy)]
 pub(super) enum EntryResult {
     Accepted,

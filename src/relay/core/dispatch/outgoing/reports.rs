@@ -6,7 +6,7 @@
 //! | Returned, such as a nack | It is retried in its lane after a backoff, and counts as rejected if it keeps failing |
 //! | Rejected | It leaves the sink, and parking decides what becomes of it |
 //! | Reset | The client has lost or dropped everything in flight, so it is sent again |
-//! | Withdrawn | The sink confirms that it never reached the broker. A reset follows |
+//! | Withdrawn | It is known not to have reached the broker. A reset follows |
 //!
 //! The results are collected in [`Outcomes`], which the core passes on to parking.
 //!
@@ -14,10 +14,9 @@
 //! whether or not it was acknowledged. A `Delivery` wraps an `Unsettled` event, which wraps a
 //! `RoutedEvent`, which wraps the outbox row, each in a field named `event`.
 //!
-//! Two fields remember the events that left without a definite answer. `in_doubt` has those that
-//! the broker may already have. `unanswered` has those that may still arrive, which a pause must
-//! wait for or warn about. There, an event is *abandoned* while the sink's client still has it, and
-//! *given up* once only the broker may have it.
+//! The dispatcher remembers the events that got no definite answer. Its field `in_doubt` has those
+//! that the broker may already have. Its field `unanswered` has those that may still arrive, which
+//! a pause must wait for or warn about. They are either [abandoned or given up](super::unanswered).
 
 use std::collections::VecDeque;
 
@@ -135,7 +134,6 @@ impl SinkDispatcher {
                 }
                 Report::Reset(pace) => self.on_reset(pace, outcomes, now),
                 Report::Withdrawn(ids) => self.withdrawn.extend(ids),
-                // The sink had declined an event for lack of room, and now accepts events again.
                 Report::Room => self.is_sink_full = false,
                 Report::Relane(lane) => self.reassign_lane(lane, now.instant),
                 Report::Blocked { destination, failure } => {
@@ -146,8 +144,6 @@ impl SinkDispatcher {
                     }
                     self.blocked.add(destination, failure, now.instant);
                 }
-                // A single Kafka partition hangs, which opens the circuit breaker of that partition
-                // only.
                 Report::Stalled { lane, destination, failure } => {
                     self.breakers.open_partition(lane, destination, failure, now.instant);
                 }
