@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// Every payload contains this text, so that a leak into a log can be found.
 pub const PAYLOAD_MARKER: &str = "confidential";
 
-/// An index into the walk's tables, or `None` for logical messages.
+/// The index of an outbox table, or `None` for logical messages.
 pub type Source = Option<usize>;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -33,8 +33,8 @@ pub enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outcome {
-    /// The event's transaction is open or rolled back, or the event is cancelled or scheduled for
-    /// after the walk.
+    /// The event must not be delivered. Its transaction is open or rolled back, or it is a
+    /// scheduled event that is cancelled or has no `due` time.
     Uncommitted,
     Committed,
     LostInFailover,
@@ -53,8 +53,8 @@ pub struct Event {
     /// Whether that sequence has a `CACHE`, so that its values do not follow insertion order.
     pub has_cached_sequence: bool,
     pub outcome: Outcome,
-    /// The earliest time at which a scheduled event may be delivered. It is `None` for other
-    /// events, and while the event is still scheduled for after the end of the walk.
+    /// The earliest time at which a scheduled event may be delivered. Such an event is first
+    /// scheduled for the next day, and this is `None` until the walk gives it an earlier time.
     pub due: Option<time::OffsetDateTime>,
     /// What has happened to the event, for the report of a failure.
     pub history: Vec<String>,
@@ -83,8 +83,7 @@ pub struct Obligation {
     pub resends: usize,
 }
 
-/// How far a fault or a command has weakened the guarantees for the events of one [`Source`], until
-/// the next settle point.
+/// How far the guarantees are weakened for one [`Source`], until the next settle point.
 ///
 /// Normally, the slot streams every event in commit order. A relay that must read the table instead
 /// cannot find events without a row, and can order rows only by their sequence.

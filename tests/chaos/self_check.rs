@@ -3,15 +3,14 @@
 //!
 //! - [`Delays`] decides whether a fault *excuses* a record that arrives after a later event of its
 //!   key. Its method `record` returns that fault.
-//! - [`IncompleteList`] requires a *disturbance*, such as a cancellation, for each entry that a
-//!   resend lists as incomplete. `update` returns the number of new entries, or an unjustified one.
-//!   `sample` records which disturbances are in effect at a time.
+//! - [`IncompleteList`] checks the *entries* in which a relay lists keys as incomplete. Each needs
+//!   a disturbance, such as a cancellation. `update` counts the new entries, and fails if one has
+//!   no disturbance. `sample` records which disturbances are in effect at a time.
 //!
-//! A key such as `t0k1` is key 1 of table 0.
-//! A process is *superseded* once another has taken over from it. An entry's *subject* is the
-//! table, key and destination that it lists as incomplete. If a resend makes an old event the last
-//! record of its key, the chaos test accepts that only if the relay's status shows a matching
-//! subject, which `find_excusing_subject` returns.
+//! A key such as `t0k1` is key 1 of table 0. A process is *superseded* once another has taken over
+//! from it. An entry's *subject* is its table, key and destination. A resend may leave an old event
+//! as a key's last record only if the relay's status shows a matching subject, which
+//! `find_excusing_subject` returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -101,9 +100,9 @@ fn a_database_stall_excuses_only_a_superseded_process() {
     );
 }
 
-/// A request that hangs on the network link to a sink can arrive after its own retry. An earlier
-/// record of the same event counts as that retry. Event 1 has such a record here, and event 0 has
-/// none.
+/// A request that hangs on the link to a sink can be overtaken by its own retry. It is therefore
+/// excused only if the same event has already arrived. Here, event 1 has arrived, and event 0 has
+/// not.
 fn a_sink_stall_excuses_only_a_request_that_was_retried() {
     assert_eq!(fault_with_deliveries_by(SINK_STALL, 1).record(&arrival(1, 1)), Some(SINK_STALL));
 

@@ -248,11 +248,10 @@ impl ResendStore for GroupResends {
             return Err(Failure::definite("the last resend did not reach every shard")
                 .fix("request it again"));
         }
-        // Detect a relay of an earlier release. It would ignore an extension and resend the wrong
-        // events, so a request with an extension hides its topics: they are stored in the
-        // extension, and `from` is left empty. Such a relay then ends the resend without sending
-        // anything. Only a current relay sets `is_extended` in its state, to show that it has read
-        // the extension.
+        // Report a resend that a relay of an earlier release has ignored. Such a relay does not
+        // know the options in `ResendExtension`, such as `--only`, and would resend the wrong
+        // events. A request with these options is therefore stored with an empty `from`, so that
+        // the old relay ends it without sending anything. Only a current relay sets `is_extended`.
         //
         // A forced cancellation also empties `from`, so canceled requests are excluded.
         if request.from.is_empty()
@@ -292,9 +291,9 @@ impl ResendStore for GroupResends {
         let mut is_canceled = false;
         let mut has_followers = false;
         for (state_partition, progress, request) in self.read_shards().await? {
-            // Both values describe the same request. `stored` is the row as it is stored, which
-            // `cancel` needs for its compare-and-set. `unfinished` includes the
-            // extension, and is `None` if the shard has ended the resend.
+            // `cancel` needs the request exactly as it is `stored`, for its compare-and-set.
+            // `unfinished` is the same request with its `ResendExtension`, or `None` if the shard
+            // has ended the resend.
             let unfinished = ResendRequest::read_unfinished(&state_partition, &progress).await?;
             let (Some(stored), Some(unfinished)) = (request, unfinished) else { continue };
             let was_still_stored = stored.cancel(&state_partition, force).await?;

@@ -15,9 +15,10 @@ pub(super) fn check_table(config: &Config, table: &TableConfig) -> Vec<Finding> 
         .zip(&config.routes)
         .filter_map(|(number, route)| TableRoute::new(config, &key, number, route))
         .collect();
-    // The fix proposes an `order_by`. That setting applies to the whole table, so it can split
-    // another route's keys. If the table has the default ordering key, the aggregate, there is an
-    // easier fix: without its `key`, the route has one message group per aggregate.
+    // Warn that the proposed `order_by` changes the ordering key for all routes of the table.
+    // Another route may then spread one ordering key over several partitions or groups. With the
+    // default ordering key, it is easier to remove this route's `key`, which leaves one message
+    // group per aggregate.
     let caveat = if routes.len() == 1 {
         ""
     } else if table.order_by.is_empty() && !key.is_absent() {
@@ -53,13 +54,14 @@ fn check_route(key: &OrderingKey<'_>, route: &TableRoute<'_>, caveat: &str) -> O
         return None;
     }
 
-    // The shared parts of the ordering key are those that are equal in all events of a group.
+    // Find the parts of the ordering key that are equal in all events of a group.
     let (shared, differing): (Vec<&str>, Vec<&str>) = key.names().into_iter().partition(|name| {
         matches!(route.resolve(key, name), ResolvedName::Fixed(_))
             || has_placeholder(key, group, name)
             || has_placeholder(key, topic, name)
     });
-    // Aggregates of different types share a group only if their IDs happen to be equal.
+    // Do not warn if the group is the aggregate ID and lacks only the aggregate type. An order and
+    // a payment then share a group only if their IDs happen to be equal.
     let is_type = |name: &&str| key.resolve(name) == key.resolve(Role::AggregateType.name());
     let has_one_key_per_group =
         differing.is_empty() || (is_group_per_aggregate && differing.iter().all(is_type));
@@ -114,7 +116,6 @@ mod tests {
         Config::parse(&text, file, &|_env_variable| None).unwrap()
     }
 
-    /// Returns the fix of the warning about `route`, if there is one.
     fn fix(order_by: Option<&str>, route: &str) -> Option<String> {
         let config = config(order_by, route);
         // The route must not have the opposite fault, a split ordering key. `&[]` is the list of
@@ -138,6 +139,7 @@ mod tests {
         assert!(fix(None, "queue: a.fifo, key: ledger").unwrap().contains("`order_by`"));
     }
 
+    /// This group splits an ordering key, so the warning comes from the parent module.
     #[test]
     fn a_group_outside_the_ordering_key_is_offered_an_order_by_too() {
         let route = "queue: a.fifo, key: '${tenant}'";
@@ -153,6 +155,8 @@ mod tests {
         }
     }
 
+    /// Only a group per aggregate ID may mix aggregate types without a warning. A mix of event
+    /// types in the ordering key gets one even then.
     #[test]
     fn only_an_aggregate_id_is_assumed_to_have_one_type() {
         let by_tenant = fix(Some("[aggregate_type, tenant]"), "queue: a.fifo, key: '${tenant}'");

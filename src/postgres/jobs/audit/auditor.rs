@@ -40,8 +40,9 @@ impl Auditor {
         let mut rounds = AuditRounds::new(Audit::new(session, &source));
         let mut task = JoinSet::new();
         task.spawn(async move {
-            // `slot` is `None` with a temporary slot, which has no stored state to audit. A polling
-            // relay is audited too: it has no slot, but this name identifies its stored state.
+            // Skip a relay with a temporary slot, because it has no stored state to audit. A
+            // polling relay is audited, because it uses the setting `slot` to name its stored
+            // state.
             let Some(slot) = &source.slot else { return };
             let mut delay = FIRST_ROUND_DELAY;
             loop {
@@ -94,7 +95,6 @@ async fn set_missing_horizons(
     else {
         return Ok(());
     };
-    // Describe only the configured tables.
     let extra_table_oids = Vec::new();
     let catalog = Catalog::read(session, source, extra_table_oids).await?;
     if !catalog.tables.values().any(|table| state_as_read.lacks_receipt_horizon(table)) {

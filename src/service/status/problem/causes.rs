@@ -2,8 +2,6 @@
 //! monitor. Unlike alerts, they need no threshold. The parent module ranks them for `pgoutbox
 //! status`.
 //!
-//! Each function that returns an `Option<Problem>` returns `None` if its problem is absent.
-//!
 //! `Problem::new` takes a kind, a severity, a cause and an effect.
 
 use super::{Problem, ProblemKind as Kind, latent};
@@ -34,8 +32,8 @@ const NO_ACTION: &str = "no action is needed";
 /// The SQLSTATE of "permission denied".
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-/// Returns the current problems, unranked, except for those of [`retention_problem`],
-/// [`worse_instance`] and [`failing_receiver`], which explain no alert.
+/// Returns the current problems that can explain an alert, in no particular order. The parent
+/// module adds the others: [`retention_problem`], [`worse_instance`] and [`failing_receiver`].
 pub(super) fn find(
     relay: &RelayStatus,
     monitor: &SlotReport,
@@ -305,9 +303,8 @@ pub(super) fn limit_effect_to_this_instance(problem: &mut Problem, status: &Stat
     }
 
     problem.effect = format!("this instance is not ready to take over from `{}`", active.name);
-    // `unshared_fault` is set if this instance is worse than another. The reason for the relay's
-    // state normally names that other instance, but `state_problem` reports nothing while all sinks
-    // are down. The sink's problem must therefore name it.
+    // If another instance is better, name it in the sink's problem. Normally, the problem from
+    // `state_problem` names that instance, but there is no such problem while all sinks are down.
     if problem.kind == Kind::SinkDown
         && let Some(unshared_fault) = &status.unshared_fault
     {
@@ -437,8 +434,6 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
 
     let list_hint =
         (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
-    // `main_obstacle` finds the error code that affects the most events, and returns the largest
-    // obstacle with that code.
     let main = parked.main_obstacle()?;
     // The event is named by its ID, because an ordering key can be personal data, and `/status` is
     // public.
@@ -460,7 +455,6 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
 }
 
 fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
-    // Take the most urgent of the gaps that no running backfill is closing.
     let gaps = RankedGaps::outside_backfill(monitor);
     let (gap, cause) = gaps.most_urgent()?;
     let tables_need_no_operator =

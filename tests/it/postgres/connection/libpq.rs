@@ -2,10 +2,12 @@
 //! connection string, environment and certificates. The exceptions are those that
 //! docs/connection-strings.md lists.
 //!
-//! A *verdict* says whether a connection is refused, plain or encrypted. `expect_verdict` expects
-//! the same one from every client, and `expect_psql_and_relay` takes that of psql and then that of
-//! the relay. `$` expands to the clients' home directory, which holds the certificates, keys and
-//! certificate revocation lists (CRLs). The server has these roles:
+//! A *verdict* says whether a connection is refused, plain or encrypted. `expect_verdict` takes a
+//! URL's query string, and the verdict for all clients. `expect_psql_and_relay` takes environment
+//! variables, a query string, psql's verdict and the relay's verdict. Unexpected verdicts fail the
+//! test only in `assert_no_mismatches`.
+//!
+//! By default, clients connect to `localhost` with the right password. The server has these roles:
 //!
 //! | Role | Rule in `pg_hba.conf` |
 //! |---|---|
@@ -16,16 +18,13 @@
 //! | `twofold` | `scram-sha-256` with TLS, and `trust` without it |
 //! | `exposed` | `password`, only without TLS |
 //!
-//! The first argument of `expect_psql_and_relay` has environment variables. Unexpected verdicts are
-//! collected, and fail the test in `assert_no_mismatches`. A `Leaf` describes a server certificate,
-//! which by default is issued by `$/ca.pem`.
+//! A `Leaf` describes a server certificate, which by default is issued by `$/ca.pem`.
 //!
-//! The home directory has the CRLs `empty.crl`, `expired.crl` and `revoked.crl`, of which the last
-//! revokes every certificate. Each CRL is also in a folder of the same name, for `sslcrldir`.
-//! `client.pem` is the certificate of the role `certified`, and its key is in `client.key`,
-//! `client.der` and `encrypted.key`, whose passphrase is `hush`. `server.pem` and `server.key`
-//! belong to the server. By default, clients connect to `localhost` with the right password, and
-//! `""` adds no connection parameters to that.
+//! `$` expands to the clients' home directory. It has the certificate revocation lists (CRLs)
+//! `empty.crl`, `expired.crl` and `revoked.crl`, of which the last revokes every certificate. Each
+//! CRL is also in a folder of the same name, for `sslcrldir`. `client.pem` is the certificate of
+//! the role `certified`, and its key is in `client.key`, `client.der` and `encrypted.key`, whose
+//! passphrase is `hush`. `server.pem` and `server.key` belong to the server.
 
 mod files;
 mod fixture;

@@ -11,9 +11,9 @@
 //! | `password` | A password that is written into the configuration |
 //! | `tls` | An HTTP endpoint with TLS |
 //!
-//! The chart runs `pgoutbox init`, `reshard` and `drop` as Jobs that are Helm *hooks*. The object
-//! names of `shards` start with `shop-pgoutbox`, and its values ask for the service account
-//! `existing`. The relay's default HTTP port is 7432.
+//! The chart runs `pgoutbox init`, `reshard` and `drop` as Jobs that are Helm *hooks*. In every
+//! release, object names start with `shop-pgoutbox`. The values of `shards` ask for the service
+//! account `existing`. The relay's default HTTP port is 7432.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,7 +30,6 @@ const CHART: &str = "deploy/helm/pgoutbox";
 /// The releases whose configurations are passed to the binary.
 const RELEASES_TO_LOAD: [&str; 4] = ["small", "full", "shards", "older"];
 
-/// Returns the Kubernetes objects of a rendered release.
 fn rendered_objects(release: &str) -> Vec<Value> {
     let text = read_repo_file(&format!("tests/helm/{release}.yaml"));
     let documents = text.split("---\n").filter(|document| !document.trim().is_empty());
@@ -41,7 +40,7 @@ fn deployment(release: &str) -> Value {
     rendered_objects(release).into_iter().find(|object| object["kind"] == "Deployment").unwrap()
 }
 
-/// Returns the object of this kind and name in the release `shards`.
+/// Looks up an object in the release `shards`.
 fn sharded_object(kind: &str, name: &str) -> Value {
     let is_wanted = |object: &Value| object["kind"] == kind && object["metadata"]["name"] == name;
     rendered_objects("shards")
@@ -59,7 +58,6 @@ fn pod_template(workload: &Value) -> &Value {
     }
 }
 
-/// Returns the first container of a workload.
 fn container(workload: &Value) -> &Value {
     &pod_template(workload)["spec"]["containers"][0]
 }
@@ -342,8 +340,8 @@ fn a_literal_password_stays_in_the_config_map() {
     assert_eq!(file_sources(&relay)[0]["configMap"]["name"], "shop-pgoutbox");
 }
 
-/// Argo CD does not recognize `post-delete` in a list of phases, so the two hooks cannot share one
-/// ConfigMap.
+/// A Job's ConfigMap is a hook too. If both Jobs shared one, it would have to list both phases, and
+/// Argo CD does not recognize `post-delete` in a list.
 #[test]
 fn each_uninstall_hook_has_a_config_map_of_its_own_phase() {
     for (suffix, phase) in [("drop-check", "pre-delete"), ("drop", "post-delete")] {

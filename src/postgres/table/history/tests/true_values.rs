@@ -60,7 +60,7 @@ impl Outbox {
         }
     }
 
-    /// Takes one random step. Returns an error if that step is a read whose rows must wait.
+    /// Returns an error if the random step is a read whose rows must wait.
     fn step(&mut self) -> Result<(), Failure> {
         match self.random.random_range(0..12) {
             0..=2 => self.insert(),
@@ -196,9 +196,9 @@ impl Outbox {
             row.is_processed = true;
         }
 
-        // With a status column, the poller advances `caught_up_xid` only if that *closes* a
-        // replacement, which means that it moves past the migration. Without one, it follows the
-        // snapshot of every poll.
+        // Advance `caught_up_xid` as the real poller does. Without a status column, every poll
+        // advances it. With a status column, only a poll that moves past the latest replacement of
+        // a column does.
         let replaced_at = self.model.history.last_replacement_xid();
         let closes =
             replaced_at.is_some_and(|it| (self.caught_up_xid..snapshot_xmax).contains(&it));
@@ -272,6 +272,7 @@ fn no_lost_value_is_sent_and_one_printed_fix_releases_every_hold() {
     assert!(hold_count > SEED_COUNT, "{hold_count}");
 }
 
+/// No row has to wait if the application writes no NULL, and migrations copy every value.
 #[test]
 fn renames_and_complete_copies_hold_no_row_without_blanks() {
     for seed in 0..SEED_COUNT {
@@ -300,13 +301,13 @@ fn blanks_no_longer_wait_once_the_relay_has_caught_up_and_the_old_columns_are_go
     }
 }
 
+/// A new tenant's empty table goes through all past migrations while the relay is running.
 #[test]
 fn a_tenant_that_replays_its_migrations_while_empty_sends_its_true_values() {
     for seed in 0..SEED_COUNT {
         let mut outbox = Outbox::new(seed, /* has_blanks */ false);
         // The table starts with a column for the event type, which `drop_unused_columns` removes.
         outbox.model.add("event_type", UNUSED);
-        // Record the empty table as it is before and after each migration.
         let mut stages = vec![outbox.model.clone()];
         for _ in 0..STEP_COUNT / 3 {
             outbox.migrate();

@@ -89,7 +89,7 @@ async fn a_partition_that_is_retried_holds_up_no_other() {
     assert!(!fixture.driver.is_acked(failing_number));
     assert_eq!(fixture.proxy.produced().partly_failed_requests, 1);
 
-    // These events queue behind the one that is being retried.
+    // The failing partition's new event queues behind the one that is being retried.
     fixture.push_to_each(&partitions, SMALL_EVENT_BYTES);
     fixture.proxy.faults().produce_error = None;
     fixture.driver.run_until_settled().await;
@@ -122,8 +122,9 @@ async fn deliver_through_damage(version: i16) {
 
         assert!(fixture.proxy.faults().next_damage.is_none(), "{case}: nothing was merged");
         assert!(fixture.driver.poison.is_empty(), "{case}: {:?}", fixture.driver.poison);
-        // The proxy withholds one batch from the broker, which writes the others. `withdrawn` lists
-        // the events that the sink reports as certainly not written, so it may have only that one.
+        // Before it damages a response, the proxy keeps the request's last batch from the broker.
+        // The broker writes the other batches, so the sink may report only that batch's event as
+        // certainly not written (`withdrawn`).
         assert!(fixture.driver.withdrawn.len() <= 1, "{case}: {:?}", fixture.driver.withdrawn);
 
         // Each partition gets a further event, which must not overtake the earlier one. A new
