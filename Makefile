@@ -111,7 +111,7 @@ bench-outage: export BENCH_ONLY ?= outage
 bench-outage: ## Measure the WAL that broker outages retain, and the recovery; write target/outage.svg
 	@dev/services install build postgres kafka rabbitmq alertmanager debezium
 	cargo bench --locked --features internals --bench relay --no-run
-	dev/with-services bench postgres -- cargo bench --locked --features internals --bench relay
+	dev/with-services bench postgres rabbitmq -- cargo bench --locked --features internals --bench relay
 
 parity: export PGOUTBOX_SERVICES_SYNC := off
 parity: ## Record Debezium's output for the cases in tests/parity (PGOUTBOX_PARITY=case,case)
