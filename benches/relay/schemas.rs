@@ -32,7 +32,6 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     // This stands in for an OpenTelemetry collector, and receives the relay's spans.
     let collector = MockCollector::start().await;
     sql.run(&create_table_sql_with(TABLE, TRACE_COLUMN)).await;
-    // The publication and the slot are named after the table.
     create_publication_and_slot(sql, TABLE, TABLE).await;
     sql.run(&insert_rows_sql(TABLE, bench.rows, ROWS_PER_TRANSACTION, ORDER_PAYLOAD_SQL)).await;
     let workload = Workload {
@@ -75,7 +74,6 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         variants.push(("old", plain));
     }
 
-    // This has one list of measurements for each variant.
     let mut runs = Vec::from_iter(variants.iter().map(|_| Vec::new()));
     for round in 0..bench.runs {
         // Each round starts with a different variant, so that no variant always has the same

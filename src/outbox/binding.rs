@@ -28,7 +28,7 @@ pub struct ColumnBindings {
 pub struct ReplacedKey {
     pub index: usize,
     pub old_index: usize,
-    /// The constant defaults of the new column, which count as unfilled like NULL.
+    /// The new column's past and present constant defaults. Like NULL, they count as unfilled.
     pub defaults: Vec<String>,
     /// The hold for a row that fills only the old column. With `None`, such a row takes its key
     /// from the old column.

@@ -50,8 +50,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the checks for a relay that reads the WAL. `slot` is the configured slot, if it exists.
 pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
     let mut findings = vec![login::check_for_stream(context).await];
-    // Set the statement timeout, so that the server also abandons a check that takes too long. The
-    // other limits stay as they are.
+    // The server must also abandon a check that takes too long. The other limits stay as they are.
     let limits = Limits::INHERITED.with_statement(CHECK_TIMEOUT);
     if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
     {
@@ -61,6 +60,7 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
 
     run_check(&mut findings, "role", role::check(context)).await;
     run_check(&mut findings, "retention of WAL", wal::check_retention(context, slot)).await;
+    // This checks that the relay can measure the free space on the WAL's disk.
     run_check(&mut findings, "volume of WAL", wal::check_volume_path(context)).await;
     run_check(&mut findings, "outage settings", outage::check(context)).await;
     // This looks for large transactions that decoding has spilled to the server's disk.

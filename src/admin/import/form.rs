@@ -1,11 +1,12 @@
 //! Finds Debezium connectors and Kafka Connect workers in a file, for `pgoutbox import`.
 //!
 //! A *form* is a file format, such as JSON, YAML or a shell script, and the submodules read them.
-//! Forms nest: a Compose file can hold a script, which holds JSON. Each reader passes the texts
-//! that it finds back to [`FileContents::read_embedded`]. A reader's `text` begins on `line` of the
-//! imported file, and the reader adds what it finds to `contents`. Nothing is executed, and no
-//! other file is opened. The work for one file is limited by counting *items*: YAML or JSON values,
-//! words of a script, and lines.
+//! Each reader is a function like `read(contents, text, line)`. It searches `text`, which begins on
+//! `line` of the imported file, and adds what it finds to `contents`.
+//!
+//! Forms nest: a Compose file can hold a script, which holds JSON. A reader passes such inner texts
+//! to [`FileContents::read_embedded`]. Nothing is executed, and no other file is opened. The work
+//! for one file is limited by counting *items*: YAML or JSON values, words of a script, and lines.
 //!
 //! - `properties` parses Java properties, and `flat` finds a connector or worker in such a list of
 //!   names and values.
@@ -70,7 +71,6 @@ pub(super) struct FileContents {
     pub(super) unreadable: Vec<ConfigError>,
     /// How deeply the text that is being read is nested. It is 0 for the file itself.
     depth: usize,
-    /// The items read so far, which count towards [`MAX_ITEMS`].
     items: usize,
     /// How many bytes of embedded text have been read.
     nested_bytes: usize,
@@ -144,13 +144,11 @@ impl FileContents {
         Ok(())
     }
 
-    /// Counts `items` towards the limits, and fails once any limit is exceeded.
     fn count_towards_limits(&mut self, items: usize) -> Result<(), ConfigError> {
         self.items = self.items.saturating_add(items);
         self.check_limits()
     }
 
-    /// Fails if the file has exceeded one of the size limits.
     fn check_limits(&self) -> Result<(), ConfigError> {
         let excess = if self.items > MAX_ITEMS {
             format!("{MAX_ITEMS} values")

@@ -112,6 +112,7 @@ impl InstancesAfterReload {
         standbys.find(|standby| standby.has_same_config != Some(true))
     }
 
+    /// Whether the active instance is still unknown, but a later status may list it.
     fn may_learn_active_instance(&self) -> bool {
         let has_others = self.waits_for_stream() || self.0.instances.len() > 1;
         self.can_list_others() && has_others && self.active().is_none()
@@ -134,7 +135,7 @@ impl InstancesAfterReload {
 mod tests {
     use super::*;
 
-    /// Returns the view of a standby, beside the `active` instance if that is listed.
+    /// Returns a standby's status, which also lists the given instance, whether active or not.
     fn standby_beside(active: Option<InstanceStatus>) -> InstancesAfterReload {
         let mut status = StatusSnapshot::default();
         status.relay.state = State::Standby { holder: "pid 7".to_owned() };

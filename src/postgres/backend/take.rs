@@ -97,7 +97,7 @@ impl Postgres {
         if lease::other_holder(session, slot).await?.is_some() {
             return Err(state_changed());
         }
-        // A pending shard is one that still waits for `reshard` to hand the outbox over to it.
+        // A pending shard still waits for `reshard` to hand the outbox over to it.
         let view =
             RelayView::read(session, source).await?.filter(|it| !it.state.is_pending_shard());
         let mut view = view.ok_or_else(state_changed)?;
@@ -190,9 +190,8 @@ impl Postgres {
             deferred_tables: uncompared.failures.keys().map(schema_and_table).collect(),
             ..SessionStart::default()
         };
-        // `recoveries` counts how often `pgoutbox recover` has had a table's rows sent again. Sinks
-        // include the count in their deduplication IDs, so that receivers do not discard
-        // those events as duplicates.
+        // Sinks put each table's number of recoveries into their deduplication IDs. Receivers would
+        // otherwise discard the events that `pgoutbox recover` has requested again.
         for entry in owner.state().registry.tables.values() {
             if let Some(count) = entry.recoveries {
                 let (schema, table) = schema_and_table(&entry.name);
@@ -206,9 +205,9 @@ impl Postgres {
 /// Records in the stored state which tables have parked events that the backfill will overtake.
 ///
 /// The backfilled rows are delivered before any event that was parked at or after the checkpoint's
-/// position, even if that event is older. Consumers then receive an outdated event of that key
-/// last, until the slot streams the key's newer events again. If the slot is lost before that, this
-/// record makes the relay repeat the backfill.
+/// position, even if that event is older. The parked event's key then ends on an outdated event,
+/// until the slot streams its newer events again. If the slot is lost before that, this record
+/// makes the relay repeat the backfill.
 async fn note_overtaken_events(
     session: &SqlSession,
     owner: &mut StateOwner,

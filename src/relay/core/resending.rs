@@ -49,15 +49,14 @@ pub struct Resending {
     /// The IDs of the latest transactions from the replication stream. It is empty in a session
     /// that polls or backfills.
     recent_xids: VecDeque<u32>,
-    /// The watched keys, by the hash of the ordering key.
     watched: HashMap<u64, WatchedKey, FixedState>,
     pub reporter: ResendReporter,
     /// The last number that `next_number` returned.
     sequence: u32,
     held_back_count: usize,
     noted_count: usize,
-    /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key can end
-    /// until the next `watch`.
+    /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key's resend
+    /// can finish until the next `watch`.
     has_overflowed: bool,
 }
 
@@ -154,9 +153,10 @@ impl Resending {
         Some(event)
     }
 
-    /// Tries to end a key whose known rows have all been resent. Returns two lists:
+    /// Tries to finish the resend of a key whose known rows have all been resent. Returns two
+    /// lists:
     ///
-    /// - The noted events, which must be resent next. The key has ended if there are none. `None`
+    /// - The noted events, which must be resent next. The key is finished if there are none. `None`
     ///   means that they are unknown, because the key is not watched or too many events were noted.
     /// - The held-back events that are now released. They stay held back if there are noted events
     ///   to resend.

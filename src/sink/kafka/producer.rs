@@ -5,7 +5,7 @@
 //! get no more events, and the driver replaces them.
 //!
 //! A successful delivery report counts as an acknowledgement only if `pipelining` trusts it,
-//! because librdkafka may merely have inferred it.
+//! because librdkafka may merely have inferred the success from that of a later batch.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -60,9 +60,9 @@ pub(super) struct Deliveries {
     failures: Mutex<Vec<FailedDelivery>>,
     /// The acknowledgements that have not been put into the relay's mailbox yet.
     acknowledged: Mutex<Vec<(Lane, Report)>>,
-    /// The code and text of each connection error, until [`Self::report`] passes it on. When the
-    /// pool is resized, the new producers connect while the old ones still deliver. Buffering
-    /// keeps their errors from marking the sink as disconnected before they are in use.
+    /// The code and text of each connection error, until [`Self::report`] passes it on. In a
+    /// resize, the new producers have their own `Deliveries`, which is not reported until they take
+    /// over. Their errors thus cannot mark the sink as disconnected while the old ones deliver.
     errors: Mutex<Vec<(Code, String)>>,
     /// The rate limit for each of librdkafka's log facilities.
     log_limits: Mutex<HashMap<String, LogLimit>>,
@@ -181,7 +181,6 @@ impl ProducerContext for Callbacks {
     /// The `DeliveryId` with which the event was sent.
     type DeliveryOpaque = usize;
 
-    /// Records one delivery report in `deliveries`, as either an acknowledgement or a failure.
     fn delivery(&self, result: &DeliveryResult<'_>, opaque: usize) {
         let id = DeliveryId(opaque as u64);
         let (Ok(message) | Err((_, message))) = result;

@@ -6,7 +6,6 @@
 
 // Boots a minimal Debian system, with systemd and the package, in Linux namespaces.
 mod machine;
-// Tests the container image.
 mod image;
 // Tests the installed systemd service.
 mod service;

@@ -85,7 +85,6 @@ pub(super) async fn payloads_are_prefixed_with_their_registered_schema_id(
     assert_eq!(values, expected);
 }
 
-/// Returns an Avro record schema with one string field.
 fn avro_schema_with_field(field: &str) -> String {
     let fields = json!([{"name": field, "type": "string", "default": ""}]);
     json!({"type": "record", "name": "Order", "fields": fields}).to_string()

@@ -70,8 +70,8 @@ impl Interrupted {
     }
 
     /// Starts the relay, and asserts that it treats the slot as its own, not as adopted from
-    /// another client. Only then does the stored state have a `created_at`, the relay have a WAL
-    /// budget by default, and `drop` remove the slot.
+    /// another client. An adopted slot would have no stored `created_at` and no default WAL budget,
+    /// and `drop` would keep it.
     async fn assert_relay_owns_slot(&self) {
         let mut relay = Relay::streaming(&self.settings).await;
         let is_own =
@@ -127,6 +127,8 @@ async fn drop_removes_the_slot(server: Server) {
     Interrupted::with_finished_slot(server).await.assert_drop_leaves_slots("0").await;
 }
 
+/// Another client reads or recreates the slot after `init` is killed. The next `init` must not
+/// treat that slot as its own.
 async fn a_slot_that_another_client_has_created_or_read_since_is_adopted(server: Server) {
     let read = "SELECT pg_replication_slot_advance(current_database(), pg_current_wal_lsn())";
     let create_again = "SELECT pg_drop_replication_slot(current_database());

@@ -174,6 +174,7 @@ async fn rows_wait_for_a_column_that_only_the_schedule_has_replaced(server: Serv
     }
 }
 
+/// `job_id` replaces the dropped `aggregate_id`, so the old row waits until `job_id` is filled in.
 async fn a_loss_covers_the_column_that_replaces_the_lost_one(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.add_events("old", "0").await;
@@ -189,6 +190,7 @@ async fn a_loss_covers_the_column_that_replaces_the_lost_one(server: Server) {
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["old"]);
 }
 
+/// The old row waits for its `job_id` even if only the schedule table has dropped `aggregate_id`.
 async fn a_loss_counts_while_the_outbox_still_has_the_old_column(server: Server) {
     let mut fixture = Fixture::initialized(server).await;
     fixture.add_events("old", "1 day").await;

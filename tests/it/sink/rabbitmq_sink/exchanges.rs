@@ -142,7 +142,6 @@ async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
 async fn the_fix_for_a_forbidden_exchange_matches_the_cause(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "causes");
     let management = &rabbit.node().management;
-    // The virtual host and its user have the same name.
     let name = rabbit.name();
     management.put(&["exchanges", name, "internal"], &json!({"type": "topic", "internal": true}));
     rabbit.create_exchange("restricted", "topic", json!({}));
@@ -196,7 +195,6 @@ async fn an_unroutable_message_is_accepted_by_an_alternate_exchange(version: Rab
     driver.stop().await;
 }
 
-/// Sends the events whose number ends in 3 to `invoices`, and the others to the healthy exchange.
 fn exchange_for(number: u64) -> &'static str {
     if number % 10 == 3 { "invoices" } else { EXCHANGE }
 }
