@@ -79,8 +79,8 @@ pub struct CassandraConfig {
     pub buckets: Buckets,
     /// How old a row must be before the relay reads it.
     pub delay: Duration,
-    /// How long after first reading a range of offsets the relay sweeps it, with one delay for each
-    /// sweep. The list is sorted, and never empty.
+    /// How long after first reading a range of offsets the relay sweeps it, with one delay for
+    /// each sweep. The list is sorted, and never empty.
     pub sweeps: Vec<Duration>,
     pub consistency: ReadConsistency,
     /// The maximum number of rows in one page of a query.

@@ -54,8 +54,8 @@ pub enum ReadFrom {
 #[derive(Debug)]
 pub struct Batch {
     pub changes: Vec<Change>,
-    /// The batch's share of the window, reserved for its changes' buffer. The relay drops it, which
-    /// frees the space, once every event of the batch is settled.
+    /// The batch's share of the window, reserved for its changes' buffer. The relay drops it,
+    /// which frees the space, once every event of the batch is settled.
     pub share: WindowReservation,
 }
 

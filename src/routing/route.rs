@@ -59,8 +59,8 @@ pub(super) struct Route {
     /// setting, they are empty.
     schema_id_prefix: Bytes,
     /// The schemas of the settings `json_schema` and `avro`, which validate the payload and encode
-    /// the key and value. This also has the registry subject of the setting `schema`, which is only
-    /// checked for encryption rules.
+    /// the key and value. This also has the registry subject of the setting `schema`, which is
+    /// only checked for encryption rules.
     pub(super) schemas: RouteSchemas,
     /// Turns the column that the setting `trace_context` names into headers for distributed
     /// tracing.

@@ -280,8 +280,8 @@ pub struct StatusSnapshot {
     pub reload: ReloadStatus,
     /// The current problems, the most severe first.
     pub problems: Vec<Problem>,
-    /// The problems and whatever else needs attention, with each failure stated once. On a standby,
-    /// this also includes the active instance's problems.
+    /// The problems and whatever else needs attention, with each failure stated once. On a
+    /// standby, this also includes the active instance's problems.
     pub attention: Vec<Attention>,
     /// The alerts that are firing.
     pub alerts: Vec<AlertStatus>,

@@ -80,8 +80,8 @@ pub struct Walk<'a> {
     /// The recent faults that can explain a late record.
     pub delays: Delays,
     /// How many keys of each source get no more events. The walk retires keys so that their last
-    /// records stay last. Otherwise, a relay could wrongly end a key on an old event, and the key's
-    /// next event would hide that.
+    /// records stay last. Otherwise, a relay could wrongly end a key on an old event, and the
+    /// key's next event would hide that.
     pub retired_keys: usize,
     /// The active faults, each with the step that ends it.
     pub faults: Vec<(u64, Fault)>,

@@ -82,8 +82,8 @@ pub struct ColumnHistory {
     /// so that an entry which was written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_columns: FormerColumns,
-    /// For each entry `NAME: NAME` of `former_columns`, the column that had the name when the entry
-    /// was first seen. The entry confirms that the ambiguous name means that column.
+    /// For each entry `NAME: NAME` of `former_columns`, the column that had the name when the
+    /// entry was first seen. The entry confirms that the ambiguous name means that column.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     confirmed: BTreeMap<String, i16>,
 }
@@ -93,8 +93,8 @@ pub struct ColumnHistory {
 struct ObservedDrop {
     /// The server's next transaction ID. Every row that had the column is older.
     next_xid: u64,
-    /// The highest column number that was known until then. The fix for the dropped column suggests
-    /// columns with higher numbers as its replacement.
+    /// The highest column number that was known until then. The fix for the dropped column
+    /// suggests columns with higher numbers as its replacement.
     last_number: i16,
 }
 

@@ -80,8 +80,8 @@ pub(super) struct Parker {
     /// The request that is being served. It comes from an operator, or is a refresh that the
     /// parker has started because its queues may no longer match the store.
     request: Option<ActiveRequest>,
-    /// Whether the store must be read again. It has created queues for dead letters that must still
-    /// be sent, and `queues` lacks them.
+    /// Whether the store must be read again. It has created queues for dead letters that must
+    /// still be sent, and `queues` lacks them.
     must_reconcile: bool,
     /// The stored events that a broker may already have, so that an operator's skip may come too
     /// late to prevent their delivery. Either an earlier session may have transmitted them, or
@@ -89,8 +89,8 @@ pub(super) struct Parker {
     stored_in_doubt: InDoubtEvents,
     /// Something has changed that may allow a retry.
     may_retry: bool,
-    /// Whether an operator has asked to skip events in this session. Intake must then not [repeat a
-    /// backfilled event](super::overlap), because that event may have been skipped.
+    /// Whether an operator has asked to skip events in this session. Intake must then not [repeat
+    /// a backfilled event](super::overlap), because that event may have been skipped.
     has_skipped: bool,
     /// The schema and name of each table whose keys are deferred.
     deferred_tables: HashSet<(String, String)>,

@@ -124,9 +124,10 @@ pub struct Queues {
     /// The keys in [`KeyState::Stale`].
     stale: Vec<QueueId>,
     /// Whether an operator's request to retry or skip events has failed, and may or may not have
-    /// changed the store. The store must then be read again and compared with `keys`. A key that is
-    /// being retried becomes `Stale`, so that it is compared after its page is finished. Until
-    /// then, only its `stored_count` could be compared, which may match although the events differ.
+    /// changed the store. The store must then be read again and compared with `keys`. A key that
+    /// is being retried becomes `Stale`, so that it is compared after its page is finished.
+    /// Until then, only its `stored_count` could be compared, which may match although the
+    /// events differ.
     pub has_uncertain_change: bool,
     retries: Retries,
     budgets: KeyRetryBudgets,

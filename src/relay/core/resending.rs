@@ -55,8 +55,8 @@ pub struct Resending {
     sequence: u32,
     held_back_count: usize,
     noted_count: usize,
-    /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key's resend
-    /// can finish until the next `watch`.
+    /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key's
+    /// resend can finish until the next `watch`.
     has_overflowed: bool,
 }
 

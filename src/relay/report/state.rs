@@ -176,9 +176,9 @@ pub struct RelayStatus {
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
     pub halted_events: Vec<HaltedEvent>,
-    /// What the publication leaves out, if it does not cover every outbox table. During such a gap,
-    /// the relay stops confirming WAL that appears to have no events, because the publication may
-    /// have left some out.
+    /// What the publication leaves out, if it does not cover every outbox table. During such a
+    /// gap, the relay stops confirming WAL that appears to have no events, because the
+    /// publication may have left some out.
     pub publication_gap: Option<PublicationGap>,
     /// Why the stored state cannot be read or written.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -23,9 +23,9 @@ pub struct InstanceStatus {
     pub is_active: bool,
     /// Whether the instance has a sink fault that another instance does not have.
     pub is_worse: bool,
-    /// Whether the instance has the same configuration as the one that answers. It is `None` if the
-    /// configuration differs and the version does too, because a changed default may then be the
-    /// only difference.
+    /// Whether the instance has the same configuration as the one that answers. It is `None` if
+    /// the configuration differs and the version does too, because a changed default may then
+    /// be the only difference.
     pub has_same_config: Option<bool>,
     /// The other fields as one line, which `pgoutbox status` and the web UI show.
     pub description: String,

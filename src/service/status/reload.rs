@@ -61,8 +61,8 @@ pub struct ReloadReport {
     /// The cause of the latest refusal. Like `fix`, it is `None` once a reload has been applied.
     pub error: Option<String>,
     pub fix: Option<String>,
-    /// Whether the file that the attempt has read equals the client's copy, whose digest the client
-    /// may send with its request. It is `None` if either file's digest is unknown.
+    /// Whether the file that the attempt has read equals the client's copy, whose digest the
+    /// client may send with its request. It is `None` if either file's digest is unknown.
     pub is_same_file: Option<bool>,
 }
 

@@ -61,8 +61,9 @@ pub(super) struct Deliveries {
     /// The acknowledgements that have not been put into the relay's mailbox yet.
     acknowledged: Mutex<Vec<(Lane, Report)>>,
     /// The code and text of each connection error, until [`Self::report`] passes it on. In a
-    /// resize, the new producers have their own `Deliveries`, which is not reported until they take
-    /// over. Their errors thus cannot mark the sink as disconnected while the old ones deliver.
+    /// resize, the new producers have their own `Deliveries`, which is not reported until they
+    /// take over. Their errors thus cannot mark the sink as disconnected while the old ones
+    /// deliver.
     errors: Mutex<Vec<(Code, String)>>,
     /// The rate limit for each of librdkafka's log facilities.
     log_limits: Mutex<HashMap<String, LogLimit>>,

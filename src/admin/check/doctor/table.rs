@@ -16,8 +16,8 @@ use crate::report::finding::Finding;
 ///    superusers and `BYPASSRLS`.
 /// 2. The invalid indexes. A partitioned index is left out, because it is invalid merely while a
 ///    partition lacks its own.
-/// 3. Whether a missing order column must be added as a serial. Partitions support identity
-///    columns only from PostgreSQL 17.
+/// 3. Whether a missing order column must be added as a serial. Partitions support identity columns
+///    only from PostgreSQL 17.
 /// 4. The roles that may insert into the table. They would need a grant on the sequence of a
 ///    serial.
 const TABLE_PROPERTIES: &str = "\

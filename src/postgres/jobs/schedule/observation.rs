@@ -30,8 +30,8 @@ pub(super) struct ObservedColumn {
     pub(super) number: i16,
     /// Whether this is one of the schedule table's own columns, such as `deliver_at`.
     is_own: bool,
-    /// The value that existing rows got when the column was added (`attmissingval`). A rewrite or a
-    /// restore erases that, so the current default is used instead, if it is a literal.
+    /// The value that existing rows got when the column was added (`attmissingval`). A rewrite or
+    /// a restore erases that, so the current default is used instead, if it is a literal.
     pub(super) initial_default: Option<String>,
 }
 

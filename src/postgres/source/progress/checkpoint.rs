@@ -52,8 +52,8 @@ pub(super) struct Checkpoints {
     /// How many transactions with events the reader had read at `taken_at`.
     transactions: u64,
     /// Snapshots are stored until the `horizon` of [`Progress`] reaches this ID, because a row
-    /// without an `xid` value counts as processed only below the horizon. This is the `xmax` of the
-    /// last snapshot that saw new rows.
+    /// without an `xid` value counts as processed only below the horizon. This is the `xmax` of
+    /// the last snapshot that saw new rows.
     wanted_horizon: u64,
     /// The server's count of the rows inserted and updated in the tables, and when it was read.
     statistics: Option<(i64, Instant)>,

@@ -87,10 +87,10 @@ pub struct Permit {
     /// The WAL position just after the last write that changed the stored list of tables or their
     /// pins.
     ///
-    /// The reader may report a position before the barrier only once that position is in the stored
-    /// state. Otherwise a failover could keep the slot's position but lose the write, and with it
-    /// the record that the slot has missed rows. A later position is safe, because a server that
-    /// has reached it also has the write.
+    /// The reader may report a position before the barrier only once that position is in the
+    /// stored state. Otherwise a failover could keep the slot's position but lose the write,
+    /// and with it the record that the slot has missed rows. A later position is safe, because
+    /// a server that has reached it also has the write.
     pub(super) barrier: Lsn,
     /// Whether the stored state currently cannot be written. The barrier is then ignored, because
     /// waiting for a write would keep the slot from releasing any WAL.

@@ -226,8 +226,8 @@ async fn add_declarations(
 ///    rows have that place, a parked one wins.
 /// 3. `unit` has up to `$4` events of that queue. That is one more than a page, and the extra event
 ///    only supplies the next place.
-/// 4. `found` adds `total`, the running sum of the sizes, which `$5` limits. The condition
-///    `total = size` exempts the very first event.
+/// 4. `found` adds `total`, the running sum of the sizes, which `$5` limits. The condition `total =
+///    size` exempts the very first event.
 /// 5. `event` fetches each remaining row in full by its `ctid`. `OFFSET 0` keeps the planner from
 ///    turning that lookup into a join.
 ///

@@ -97,9 +97,9 @@ pub struct TableEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xid_column: Option<i16>,
     /// This table's partitions whose own names match a configured pattern. A detached one becomes
-    /// an outbox table of its own, and this list says which of its rows are already processed. Only
-    /// polling checks that a partition stayed attached during a read, so any other read that
-    /// advances `progress` clears the list.
+    /// an outbox table of its own, and this list says which of its rows are already processed.
+    /// Only polling checks that a partition stayed attached during a read, so any other read
+    /// that advances `progress` clears the list.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub partitions: Partitions,
     /// If this table is a detached partition, the OID and name of its former parent.

@@ -82,8 +82,8 @@ pub(super) struct FailureGroup {
     /// How many bytes those retries have read from the store and still keep in memory, which [is
     /// limited](super::capacity).
     pub(super) loaded_cost: usize,
-    /// When one of the group's keys last had a turn, as a sequence number that all groups share. It
-    /// is 0 while the group is failing. The group with the lowest number goes next.
+    /// When one of the group's keys last had a turn, as a sequence number that all groups share.
+    /// It is 0 while the group is failing. The group with the lowest number goes next.
     pub(super) last_turn: u64,
     /// How often the group has backed off since its last success. It is 0 exactly if the group has
     /// recovered.
