@@ -102,9 +102,9 @@ pub enum Exposure {
 
 /// Returns the `max_event_size` of a generation, which starts at 10 KiB and grows by 1 KiB.
 ///
-/// The limit must be above 8 KiB. From an oversized row, the relay discards only the values that
-/// are larger than 8 KiB. With a lower limit, it could keep the payload, and deliver an event that
-/// the walk expects to be undeliverable.
+/// The limit must be above 8 KiB. The relay rejects an oversized event only if it has discarded one
+/// of its values, and it discards only values above 8 KiB. With a lower limit, it could keep the
+/// whole payload, and so deliver an event that the walk expects to be undeliverable.
 pub fn max_event_bytes(generation: usize) -> usize {
     (10 + generation) * 1024
 }

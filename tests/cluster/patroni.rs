@@ -189,6 +189,7 @@ impl Member {
     /// Shuts the member down cleanly, which releases the leader lock.
     pub fn stop(&mut self) -> Result {
         self.signal_patroni(Signal::TERM);
+        // Unlike this test's own waits, `wait_for_exit` takes milliseconds.
         let status = self.server.process.as_mut().and_then(|patroni| patroni.wait_for_exit(60_000));
         ensure(status.is_some(), "Patroni did not stop within 60 s")
     }

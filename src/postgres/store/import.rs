@@ -160,8 +160,7 @@ impl RelayRow {
         self.polled.is_some()
     }
 
-    /// Converts the part of the state that all tables share: the source, its position and the
-    /// progress.
+    /// Converts the part of the state that all tables share.
     fn checkpoint(&self) -> Checkpoint {
         let committed_before = self.published_at.clone();
         let progress = self.progress(self.published_to.clone().unwrap_or_default());
@@ -218,7 +217,8 @@ impl RelayRow {
 
         // The publication must have covered the table since the stored snapshot. Without a
         // snapshot, the relay's last write takes its place. If the table joined the publication
-        // after that write, the old relay may have discarded its streamed rows.
+        // after that write, the old relay's configuration may have lacked it. That relay discarded
+        // the streamed rows of unconfigured tables.
         let snapshot = self.published_to.clone().unwrap_or_else(|| self.snapshot_at_last_write());
         // These transactions wrote the catalog rows that publish the table, so they have committed.
         // If even the current snapshot does not see one of them, its ID only looks new
@@ -343,7 +343,6 @@ impl PolledRound {
     }
 }
 
-/// Deserializes a nullable text column that contains a JSON document.
 fn json_text<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {

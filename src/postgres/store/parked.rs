@@ -33,14 +33,14 @@
 //! | `holder` | Fences writes by the epoch. A rejected write fails with the code `EPOCH_LOST` |
 //! | `outbox_row` | Says which outbox rows have a stored event, and which are *referenced* by an event that omits their large values |
 //! | `write` | Inserts, updates and removes events |
-//! | `read` | Summarizes the table when a session starts, lists the settled events in it, and loads pages of events for retries |
+//! | `read` | Summarizes the table when a session starts, lists the settled events (all but the `halted` ones), and loads pages for retries |
 //! | `shapes` | Relates a stored event's columns to those that its table has now |
 //! | `rerouting` | Updates the stored events after a change of the configuration, or a rename of their table |
-//! | `copy_filter` | Decides which rows a backfill or a poll omits, because their events are already stored |
-//! | `copies` | Removes copies before their outbox table is read, and moves events after a restore or a reshard |
+//! | `copies` | Removes copies where possible before their outbox table is read, and moves events after a restore or a reshard |
+//! | `copy_filter` | Handles the remaining copies, by deciding which of their rows that read omits |
 //! | `keys` | Computes the digests of ID and creation time by which receipts identify the stored events |
 //! | `inquiry` | Tells `pgoutbox trace` which event blocks another, and `pgoutbox wait` which earlier events are undelivered |
-//! | `operator` | Runs the queries of `pgoutbox parked`. `check_unambiguous` rejects an ID that selects events of several tables |
+//! | `operator` | Runs the queries of `pgoutbox parked` |
 //! | `listing` | Reads pages of keys and events for the HTTP endpoint |
 
 mod text;

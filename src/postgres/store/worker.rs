@@ -205,7 +205,6 @@ impl StoreWorker {
             }
         };
 
-        // The rest of this method handles a failed job.
         let (StoreAnswer::Parked(Err(failure))
         | StoreAnswer::Loaded(Err(failure))
         | StoreAnswer::RequestApplied(Err(failure))) = &answer
@@ -242,8 +241,6 @@ impl StoreWorker {
                 parked => {
                     sabotage::abort_if_active(Fault::DieAfterParking);
                     return StoreAnswer::Parked(parked.map(|ParkedWrite { barrier, missing }| {
-                        // `missing` has the places of the events that could not be stored, and so
-                        // remain unsettled.
                         ParkOutcome { missing, barrier: Some(barrier.into()) }
                     }));
                 }
@@ -290,8 +287,9 @@ impl StoreWorker {
                 Ok(position) => {
                     sabotage::abort_if_active(Fault::DieAfterReturn);
                     if let Some(writer) = &mut self.receipts {
-                        // The writer counts removals to know when to stop exempting events. Its
-                        // constant `AFFECTED_REMOVALS` explains why.
+                        // Only the first few removals after a failed write can delete an event
+                        // whose receipt it discarded. The writer counts them, and then stops
+                        // exempting events.
                         writer.after_removal();
                     }
                     return StoreAnswer::Removed {

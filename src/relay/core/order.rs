@@ -14,7 +14,8 @@
 //!            └──────────────────────────────┴── reset, requeue ──────┘
 //! ```
 //!
-//! Events of one [`Lane`] never overtake each other, even through rejections and retries:
+//! By default, events of one [`Lane`] never overtake each other, even through rejections and
+//! retries:
 //!
 //! - With *slow start*, which Kafka uses, a lane admits one event at a time until its first
 //!   acknowledgement, and then has no limit. Kafka keeps an idempotent producer's records in order
@@ -23,6 +24,7 @@
 //! - Other sinks *return* an individual failed delivery, as after a nack, and it is
 //!   [requeued](DeliveryQueue::requeue). Their lanes have a fixed limit on events in flight. With a
 //!   limit of one, no later event is in flight when an earlier one fails, so none can overtake it.
+//!   Raising RabbitMQ's `max_unsettled_per_key` above one gives up this guarantee.
 //! - In a [*reset*](crate::sink::Report::Reset), the sink's client drops everything in flight, for
 //!   example after losing its connection. Every unsettled delivery is then sent again, in order.
 //!
@@ -88,11 +90,9 @@ impl<E> Delivery<E> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DeliveryState {
-    /// The delivery is in its lane's queue.
     Waiting,
     /// Its lane has admitted the delivery, which may now be sent.
     Ready,
-    /// The sink has taken the delivery.
     InFlight,
 }
 

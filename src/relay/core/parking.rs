@@ -134,7 +134,6 @@ impl Parker {
             opened_at: cx.now.instant,
             schemas_retried_at: cx.now.instant,
         };
-        // Build the queues from the store's summary.
         parker.reconcile_without_skips(cx, content);
         parker
     }
@@ -403,13 +402,13 @@ impl Parker {
     /// Settles the events that the store has written, and starts the next write. They may be
     /// confirmed only once the write's barrier is durable.
     fn on_parked(&mut self, cx: &mut Context<'_>, outcome: &ParkOutcome) {
-        // The events in `outcome.missing`, which the store could not take, stay unsettled.
         let (settled, bytes) = self.queues.on_written(&outcome.missing, cx.now.instant);
         cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
         if let Some(first) = settled.iter().min()
             && let Some(barrier) = outcome.barrier
         {
-            // Events are confirmed in order, so a barrier on the first one covers them all.
+            // The confirmed position cannot pass the first event until its barrier is durable, so
+            // the later events need no barrier.
             cx.acks.add_barrier(*first, barrier);
         }
         for number in settled {

@@ -1,7 +1,8 @@
 //! Tracks each blocked key, whose events wait because the first of them cannot be delivered yet.
 //!
-//! A key's queue has stored events, followed by held ones. No held event is sent until the stored
-//! ones are delivered and removed: a crash would otherwise send an old event after a newer one.
+//! A key's queue has stored events and held ones. No held event is sent until the stored ones are
+//! delivered and removed: a crash would otherwise send an old event after a newer one. A held event
+//! can be older than the stored ones, and is then stored too before they are retried.
 //!
 //! This folder adds these terms to [those of the core](crate::relay::core):
 //!
@@ -259,7 +260,7 @@ impl Queues {
         KeyBackoff::new(cause.age, cause.backoff_policy(), self.ticks(now))
     }
 
-    /// Sets a key's state and group like [`Self::set_state`], but keeps its backoff.
+    /// Calls [`Self::set_state`] with the key's current backoff.
     fn transition(&mut self, id: QueueId, group: GroupId, state: KeyState) {
         let backoff = self.keys.get(&id).map(|it| it.backoff).unwrap_or_default();
         self.set_state(id, group, state, backoff);
@@ -293,7 +294,6 @@ impl Queues {
         }
     }
 
-    /// Takes these keys off the lists of their states, in one pass.
     fn remove_from_lists(&mut self, ids: &[QueueId]) {
         if ids.is_empty() {
             return;

@@ -126,7 +126,6 @@ impl PreviewReader {
             sleep(MIN_PAUSE.max(query_time * PAUSE_PER_QUERY_TIME)).await;
 
             match self.round().await {
-                // `stall` tells the relay's status why the source currently cannot read.
                 Ok(()) => self.output.health.lock().stall = None,
                 Err(failure) if failure.class() == FailureClass::Transient => {
                     let previous = self.output.health.lock().stall.replace(failure.clone());
@@ -172,8 +171,6 @@ impl WatchedTables {
         let mut is_caught_up = true;
         for table in self.by_oid.values_mut() {
             let began = Instant::now();
-            // `forget_old_rows` bounds the memory for the rows that are already known.
-            // `begin_round` then lists the new rows, and fetches their first page.
             table.forget_old_rows(session, transactions.next_xid).await?;
             let (mut listing, mut page) = table.begin_round(session, limits).await?;
             self.query_time += began.elapsed();
@@ -245,6 +242,8 @@ impl WatchedTables {
         Ok(())
     }
 
+    /// Checks that the role may read every row of `table`, and that the table has the columns that
+    /// the routes and other settings need.
     fn check_readable(&self, table: &Table) -> Result<(), Failure> {
         if !table.may_select() {
             let message =

@@ -223,9 +223,9 @@ impl WatchedTable {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        // `PageQuery::read` fails if a migration after `caught_up_xid` has replaced a column, and
-        // may have lost a row's value. The preview should show the blank value instead, so it
-        // passes `u64::MAX`, which no migration follows.
+        // A migration that replaces a column can lose a row's value, and leave the new column
+        // blank. `PageQuery::read` rejects such a row if the migration came after `caught_up_xid`.
+        // The preview should show the row, so it passes `u64::MAX`, which no migration follows.
         let query = PageQuery {
             caught_up_xid: u64::MAX,
             ..PageQuery::new(fetch_sql(&self.table, &wanted))
@@ -262,7 +262,6 @@ impl WatchedTable {
         self.backlog = None;
     }
 
-    /// Reads the keys of the table's rows above the floor, and keeps those that pass `is_known`.
     async fn read_keys(
         &self,
         session: &SqlSession,

@@ -9,6 +9,8 @@
 //! | `Dead` | Goes to the dead-letter destination, or else is stored as dead | Continue |
 //! | `None` | Is discarded | Continue |
 //!
+//! An event that is already stored holds back no position, so `Halted` acts as `Parked` for it.
+//!
 //! An event that matches no loaded schema first [waits for a schema refresh](super::schema_wait).
 
 use std::time::Duration;
@@ -45,10 +47,10 @@ pub(super) enum FailureOrigin {
 }
 
 impl FailureOrigin {
-    /// How many attempts to add to the event's rejection record. A blocked destination adds one,
-    /// although the event was not sent. An open breaker, which is the relay's own decision, adds
-    /// none. [`convert::rejection_record`] raises a total of 0 to 1, so an open breaker still
-    /// counts as one attempt if the event has had no other.
+    /// How many attempts to add to the event's rejection record. A blocked destination adds one
+    /// although the event was not sent, because `parking.max_attempts` also counts failures during
+    /// an outage. An open breaker, which is the relay's own decision, adds none.
+    /// [`convert::rejection_record`] still raises a total of 0 to 1.
     fn counted_attempts(self) -> u32 {
         match self {
             Self::OwnAttempts(attempts) => attempts,
@@ -88,7 +90,7 @@ impl Parker {
             }
             return;
         }
-        // The policy does not apply to a resent event. The resender handles the failure.
+        // The policy does not apply to a resent event.
         if let Origin::Resent(ticket) = unsettled.origin {
             return resent::on_failure(cx, ticket, &unsettled, failure);
         }

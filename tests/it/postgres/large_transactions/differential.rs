@@ -28,21 +28,28 @@ use crate::support::{Database, Relay, Server, Settings, Sql, small_unless_soak, 
 
 on_each_postgres!(both_protocols_give_the_same_records);
 
-/// Sequences that combine large transactions with savepoints, concurrent DDL, replication origins
-/// and two-phase commit.
+/// Sequences that test the hazards of protocol 2.
 ///
 /// Each statement is SQL or one of the `ABBREVIATIONS`. The prefix `>` runs it on a second
 /// connection, and `#` is replaced by the round's number. The tables `new#` and `part#` are created
 /// before each round.
 const SEQUENCES: [&str; 9] = [
+    // The server sends no Stream Abort for the rolled-back event.
     "BEGIN; SAVEPOINT a; EVENT; TOAST; ROLLBACK TO a; COMMIT",
+    // The rolled-back message carries the top-level transaction's ID.
     "BEGIN; BULK; SAVEPOINT a; MESSAGE; BULK; ROLLBACK TO a; COMMIT",
+    // The server can omit the new partition's row.
     "BEGIN; WRITE; SAVEPOINT a; INSERT INTO new# VALUES (1); >ATTACH; BULK; ROLLBACK TO a; IN_PARTITION; BULK; COMMIT",
+    // Dropping that partition also hides it from the catalog.
     "BEGIN; WRITE; SAVEPOINT a; INSERT INTO new# VALUES (1); >ATTACH; BULK; ROLLBACK TO a; IN_PARTITION; BULK; COMMIT; DROP TABLE part#",
+    // In the next two, the server can omit the newly published table's row.
     "BEGIN; BULK; CREATE_TENANT; PUBLISH; BULK; IN_TENANT; BULK; COMMIT",
     "BEGIN; WRITE; SAVEPOINT a; INSERT INTO new# VALUES (1); >BEGIN; >CREATE_TENANT; >PUBLISH; >COMMIT; BULK; ROLLBACK TO a; IN_TENANT; BULK; COMMIT",
+    // Decoding the new table's row can fail.
     "BEGIN; WRITE; SAVEPOINT a; INSERT INTO new# VALUES (1); >CREATE TABLE late# (n int); BULK; ROLLBACK TO a; INSERT INTO late# VALUES (1); BULK; COMMIT",
+    // With `origin: none`, the server sends neither a commit nor an abort.
     "BEGIN; BULK; SELECT pg_replication_origin_session_setup('peer'); BULK; COMMIT; SELECT pg_replication_origin_session_reset()",
+    // Events commit while a large transaction is open or prepared.
     "BEGIN; BULK; >EVENT; BULK; PREPARE TRANSACTION 'a'; >EVENT; COMMIT PREPARED 'a'",
 ];
 
@@ -69,15 +76,14 @@ const ABBREVIATIONS: [(&str, &str); 10] = [
     ("IN_TENANT", "INSERT INTO tenant# DEFAULT VALUES"),
 ];
 
-/// Creates an outbox without a column that orders its rows, so that no backfill can hide a row that
-/// the stream omits.
+/// Creates an outbox without an order column, so that the relay starts no automatic backfill. A
+/// backfill would deliver the rows that the stream omits, and so hide the bug.
 const SCHEMA: &str = "
     CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text DEFAULT 'order', aggregate_id text DEFAULT 'a',
                          type text DEFAULT 'happened', payload jsonb DEFAULT '1', part int) PARTITION BY LIST (part);
     CREATE TABLE first PARTITION OF outbox FOR VALUES IN (-1);
     SELECT pg_replication_origin_create('peer')";
 
-/// One of the compared relays, with the results of its killed processes.
 struct ComparedRelay {
     settings: Settings,
     relay: Relay,
@@ -134,7 +140,6 @@ async fn both_protocols_give_the_same_records(server: Server) {
         ComparedRelay { relay: Relay::start(&settings), settings, sent: Vec::new(), fallbacks: 0 }
     });
 
-    // The fixed sequences are followed by 4 random ones, or by 100 in the longer soak runs.
     let seeded = (0..small_unless_soak(4, 100)).map(random_sequence);
     for (round, sequence) in SEQUENCES.map(str::to_owned).into_iter().chain(seeded).enumerate() {
         run_round(&database, &mut relays, round, &sequence).await;
@@ -145,7 +150,6 @@ async fn both_protocols_give_the_same_records(server: Server) {
     assert!(streaming_relays.iter().all(|relay| relay.fallbacks >= 5), "too few fallbacks");
 }
 
-/// Runs one sequence, and asserts that all relays deliver the same records.
 async fn run_round(
     database: &Database,
     relays: &mut [ComparedRelay; 4],
@@ -180,8 +184,6 @@ async fn run_round(
         let abbreviation = ABBREVIATIONS.iter().find(|(name, _)| *name == word);
         let text = abbreviation.map_or(word, |(_, expansion)| *expansion);
         connection.run(&text.replace('#', &round.to_string())).await;
-        // Kill the relay `killed` once per sequence, after a statement that varies from round to
-        // round.
         if index == round % statements.len() {
             let [.., killed] = &mut *relays;
             killed.kill_and_restart();

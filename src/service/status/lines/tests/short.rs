@@ -33,6 +33,7 @@ fn polling_and_cassandra_show_their_own_backlog() {
     monitor.unsent_events = None;
     relay.group = Some("orders".to_owned());
     let cassandra = render_short(&relay, &monitor);
+    // A Cassandra relay reads rows only once they are older than its `delay` setting.
     assert_once(&cassandra, &["lag         250ms, not counting the delay"]);
     assert_eq!((polling.lines().count(), cassandra.lines().count()), (6, 6));
 }
@@ -176,7 +177,6 @@ fn render_short(relay: &RelayStatus, monitor: &SlotReport) -> String {
 
 fn plain_text(lines: &[StatusLine]) -> String {
     let use_color = false;
-    // A width of `usize::MAX` truncates no line.
     Vec::from_iter(lines.iter().map(|line| line.render(use_color, usize::MAX))).join("\n")
 }
 
