@@ -77,7 +77,7 @@ pub const NO_ROUTE: &str = "NO_ROUTE";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeliveryId(pub u64);
 
-/// Identifies an ordered send queue. Events of one lane never overtake each other.
+/// Identifies an ordered send queue. By default, events of one lane never overtake each other.
 ///
 /// For Kafka, a lane is a topic's partition. For the other sinks, it is the hash of the ordering
 /// key, and an event without a key has a lane of its own. Two events with the same ordering key and

@@ -13,7 +13,7 @@
 //!
 //! `wait_until` and the `ensure` functions return an error unless their condition holds. The
 //! `expect_` functions instead record a failure and let the run continue. The numeric argument of a
-//! function that waits is a timeout in seconds.
+//! function that waits is a timeout in seconds, except that `wait_for_exit` takes milliseconds.
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 
