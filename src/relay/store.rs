@@ -2,8 +2,8 @@
 //!
 //! A store runs jobs one at a time, in order, and answers each except
 //! [`StoreJob::RecordRejection`]. It retries [`StoreJob::Park`] and [`StoreJob::Remove`] until
-//! their outcome is certain. Once another process has opened the stream, a job that changes parked
-//! events gets [`StoreAnswer::Fenced`] as its answer. [`StoreJob::Record`] never does.
+//! their outcome is certain. Once another process has opened the stream, those two jobs and an
+//! operator's request that writes get [`StoreAnswer::Fenced`] as their answer.
 //!
 //! The routes may have changed since an event was parked, so before each session the store assigns
 //! its events to [queues](super::parked) again, with a [`Rerouter`](super::parked::Rerouter).

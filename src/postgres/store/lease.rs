@@ -6,7 +6,8 @@
 //! standby takes over meanwhile.
 //!
 //! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The
-//! stored state is protected separately, by the epoch. Whoever takes the lease raises the epoch.
+//! stored state is protected separately, by the epoch, which each session raises when it takes the
+//! relay over.
 
 use std::time::Duration;
 

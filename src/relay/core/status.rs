@@ -263,7 +263,7 @@ impl StatusView<'_> {
             return false;
         }
         // In a total outage, events are parked only under WAL pressure. `fits_cap` says that the
-        // parking allowance and the store have room for all events in memory.
+        // parking allowance covers all events in memory, and that the store is not full.
         let can_park = write_failure.is_none()
             && self.parker.has_store()
             && !queues.has_halting_events()

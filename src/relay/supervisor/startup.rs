@@ -46,7 +46,7 @@ impl<B: Backend> Relay<B> {
                 }
             }
         }
-        // The probe counts as this instance's first sink test. If it has found an outage,
+        // The probe counts as a sink test of the new configuration. If it has found an outage,
         // `start_pipeline` may continue without the broker.
         self.reload_faults = Some(faults.iter().map(sink_test::describe_fault).collect());
         let outage = faults.iter().find(|fault| fault.failure.class() == FailureClass::Transient);

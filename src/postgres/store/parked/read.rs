@@ -148,8 +148,9 @@ pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Fa
 /// Loads one page of events from each queue, starting at its place in `page_starts`.
 ///
 /// Queues are read in that order until the events total `max_bytes`, but at least one event is
-/// loaded. An empty page means that its queue no longer exists. A queue without a page may not have
-/// fit, and must be requested again.
+/// loaded. An empty page means that the row at the requested place is gone, or that its queue has
+/// no parked event from there on. A queue without a page may not have fit, and must be requested
+/// again.
 ///
 /// Columns get their roles from the current configuration. If their table is no longer configured,
 /// they have none.
@@ -295,7 +296,7 @@ impl<'a> LoadedRow<'a> {
     }
 }
 
-/// Adds an empty page for each queue that no longer exists. A queue that was requested after the
+/// Adds an empty page for each queue that had nothing to load. A queue that was requested after the
 /// last loaded page gets no empty page, because the byte limit may be the only reason why it
 /// returned no events.
 fn add_pages_for_removed_queues(
