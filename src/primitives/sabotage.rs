@@ -192,6 +192,15 @@ pub enum Fault {
     MarkPastLock,
     /// Keeps sending when another process may own the stream.
     SendWithoutLease,
+    /// Leaves the events in flight in the sinks' clients when the ownership of the stream ends.
+    KeepEventsInClient,
+    /// Lets the kernel keep sending what a sink's closed socket has not delivered.
+    LingerAfterClose,
+    /// Keeps a replication connection open although its walsender cannot exit, because its last
+    /// error does not fit into the socket.
+    IgnoreExitingWalsender,
+    /// Waits for the usual timeout if the replication connection stays silent after a long pause.
+    TolerateSilenceAfterPause,
     /// Retries a dead letter by sending the original event to its normal destination, instead of
     /// the dead-letter message.
     RerouteLetter,
