@@ -2,7 +2,7 @@
 //! lookups, AWS logins, schema registries and the export of OpenTelemetry spans.
 //!
 //! `command` runs the external commands that print a password or token, and `system_roots` loads
-//! the system's CA certificates.
+//! the system's CA certificates. `linger` keeps a sink's closed socket from delivering events.
 //!
 //! A *transient* failure ends by itself, and a *fixable* one needs an operator (see
 //! [`FailureClass`](crate::primitives::failure::FailureClass)).
@@ -13,6 +13,7 @@ pub mod http_client;
 #[cfg(feature = "aws")]
 pub mod aws;
 pub mod command;
+pub mod linger;
 pub mod password;
 pub mod registry;
 pub mod otlp;

@@ -296,10 +296,19 @@ pub trait SinkClient: Debug + Send + Sync {
     /// [`Report::Reset`] follows once the client will transmit none of them again; the broker
     /// can still store what was transmitted before.
     ///
-    /// The relay calls this only if the whole sink is unreachable or blocked, or is paused between
-    /// sessions. The sink then accepts nothing until the broker answers again, when it reports
-    /// [`Report::Room`]. A sink that holds no deliveries does nothing.
+    /// The relay calls this only if the whole sink is unreachable or blocked. The sink then accepts
+    /// nothing until the broker answers again, when it reports [`Report::Room`]. A sink that holds
+    /// no deliveries does nothing.
     fn withdraw_all(&mut self) {}
+
+    /// Gives up all deliveries, and closes the connections that still carry any, because another
+    /// instance may send newer events of the same keys from now on. Unlike
+    /// [`SinkClient::withdraw_all`], this does not wait for the broker, and also applies to one
+    /// that works. A [`Report::Reset`] follows.
+    ///
+    /// The relay calls this repeatedly and after every session, so a sink that has nothing left to
+    /// transmit must keep its connections.
+    fn abort_in_flight(&mut self) {}
 
     fn test_start_details(&self) -> TestStartDetails {
         TestStartDetails::default()

@@ -36,7 +36,8 @@
 //!   memory and hold back the confirmed position, as under `refused: halt`.
 //! - An unsent event is *recalled* from its sink if its key or destination is blocked, and
 //!   *evicted* if its sink is unreachable or paused, or its circuit breaker is open. To *withdraw*
-//!   events is to make the sink's client give up those in flight.
+//!   events is to make the sink's client give up those in flight. To *abort* them also closes the
+//!   connections that carry them, which happens when the ownership of the stream ends.
 //! - In a *total outage*, no destination accepts events. If the window fills, a *lookahead* reads
 //!   on without keeping the events, and sends a few as *lookahead probes* to find a destination
 //!   that works.
@@ -136,6 +137,9 @@ pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
 const FAST_TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for acknowledgements after the source is lost. Each one avoids a duplicate.
 const LOST_SOURCE_GRACE: Duration = Duration::from_secs(2);
+/// How long to wait for acknowledgements after the ownership of the stream has expired. A source
+/// must let its ownership expire earlier than this before another instance can take over.
+const EXPIRY_GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for acknowledgements before reopening. It is short, because no new events are
 /// read in the meantime.
 const REOPEN_GRACE: Duration = Duration::from_secs(5);
@@ -240,7 +244,8 @@ impl<'a> Core<'a> {
     }
 
     /// Sets the time at which this instance's ownership of the stream expires. Nothing is sent from
-    /// then on, because another instance may have taken over. `None` sets no limit.
+    /// then on, and the events in flight are aborted shortly afterwards, because another instance
+    /// may take over. `None` sets no limit.
     pub fn set_owned_until(&mut self, deadline: Option<Now>) {
         self.cx.owned_until = deadline;
     }
@@ -516,6 +521,25 @@ impl<'a> Core<'a> {
         }
         if effects.end.is_some() {
             self.cx.pipeline.set_active(false);
+        }
+        self.abort_unowned_deliveries(effects);
+    }
+
+    /// Empties the sinks' clients unless this instance owns the stream. A client would otherwise
+    /// transmit its events whenever its broker answers again, behind the newer events of the
+    /// instance that has taken over.
+    fn abort_unowned_deliveries(&mut self, effects: &Effects) {
+        if sabotage::active(Fault::KeepEventsInClient) {
+            return;
+        }
+        let Context { now, owned_until, pipeline, shutdown, .. } = &mut self.cx;
+        let has_expired = owned_until.is_some_and(|at| now.has_reached(at + EXPIRY_GRACE));
+        let is_over = has_expired || effects.end.is_some();
+        for dispatcher in pipeline.dispatch.sinks_mut() {
+            // The grace period after a lost source is of no use to a sink that is down.
+            if is_over || (!shutdown.is_connected() && dispatcher.is_down()) {
+                dispatcher.sink.abort_in_flight();
+            }
         }
     }
 

@@ -257,10 +257,12 @@ impl<'a, S: Source> Driver<'a, S> {
     fn apply_effects(&mut self) {
         let effects = &mut self.effects;
         self.source.confirm(effects.confirm);
-        if let Some(store) = &self.store
-            && let Err(failure) = effects.store_jobs.drain(..).try_for_each(|job| store.submit(job))
-        {
-            effects.end = Some(SessionEnd::SourceLost(failure));
+        if let Some(store) = &self.store {
+            let submitted = effects.store_jobs.drain(..).try_for_each(|job| store.submit(job));
+            if let Err(failure) = submitted {
+                // This step ends the session, so any jobs that it adds need not run.
+                self.core.step(Now::read(), Input::Disconnect(failure), effects);
+            }
         }
 
         if let Some(reply) = effects.reply.take()

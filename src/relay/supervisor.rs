@@ -300,7 +300,7 @@ impl<B: Backend> Relay<B> {
             let idle_pipeline = Mutex::new(&mut *pipeline);
             tokio::select! {
                 () = self.back_off(backoff, &mut attempts, &mut stop) => {}
-                never = tend_idle_sinks(&self.publisher, &idle_pipeline, &self.config, &self.pause_channel) => match never {},
+                never = report_idle_sinks(&self.publisher, &idle_pipeline, &self.config, &self.pause_channel) => match never {},
             }
         }
     }
@@ -335,7 +335,7 @@ impl<B: Backend> Relay<B> {
         tokio::select! {
             opened = backend.open(context) => opened,
             never = standby::publish_states(instances, states, publish) => match never {},
-            never = tend_idle_sinks(publisher, &pipeline, config, pause_channel) => match never {},
+            never = report_idle_sinks(publisher, &pipeline, config, pause_channel) => match never {},
         }
     }
 
@@ -417,8 +417,8 @@ impl<B: Backend> Relay<B> {
     }
 }
 
-/// Drains the paused sinks and keeps the status current between sessions, until it is cancelled.
-async fn tend_idle_sinks(
+/// Keeps the status of the sinks and their pauses current between sessions, until it is cancelled.
+async fn report_idle_sinks(
     publisher: &Publisher,
     pipeline: &Mutex<&mut Pipeline>,
     config: &Config,
@@ -426,7 +426,7 @@ async fn tend_idle_sinks(
 ) -> Infallible {
     loop {
         let mut pauses = pause_channel.current().paused_sinks(&config.sinks);
-        pipeline.lock().dispatch.drain_between_sessions(&mut pauses);
+        pipeline.lock().dispatch.describe_pauses_between_sessions(&mut pauses);
         publisher.update(|status| {
             status.sinks = pipeline.lock().dispatch.statuses();
             status.set_pauses_between_sessions(pauses);

@@ -69,6 +69,7 @@
 //! | `settings` | The map of a topic's or broker's configuration entries |
 //! | `shared` | The state that all of the sink's threads use |
 //! | `size`, `size_settings` | Predicting whether an event is too large, and the topic settings that decide it |
+//! | `sockets` | The producers' sockets, which discard their unsent requests when they close |
 //! | `start` | Connecting the first producer, and spawning the driver |
 //! | `submission` | Giving events to the producers when `pipelining` allows it |
 //! | `throttle` | How long brokers delay requests to enforce a quota |
@@ -106,6 +107,7 @@ mod settings;
 mod shared;
 mod size;
 pub mod size_settings;
+mod sockets;
 mod start;
 mod submission;
 mod throttle;
@@ -447,8 +449,18 @@ impl SinkClient for KafkaSink {
         }
     }
 
+    fn abort_in_flight(&mut self) {
+        let has_in_flight = self.active.lock().pool.has_in_flight();
+        if has_in_flight {
+            self.withdraw_all();
+        }
+    }
+
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            // The stop can overtake a withdrawal, whose events must not be sent any more.
+            let is_withdrawn = self.active.lock().pool.is_withdrawn();
+            let grace = if is_withdrawn { Duration::ZERO } else { grace };
             self.request_stop(Instant::now() + grace);
             let timeout = grace + DRIVER_EXIT_TIMEOUT;
             if let Ok(Err(_)) = tokio::time::timeout(timeout, &mut self.driver_exit).await {

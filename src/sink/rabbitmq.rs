@@ -286,6 +286,10 @@ impl SinkClient for RabbitMqSink {
         self.handle.submit(Command::Withdraw);
     }
 
+    fn abort_in_flight(&mut self) {
+        self.handle.submit(Command::Abort);
+    }
+
     /// Waits up to `grace` for the confirms of the accepted events, and closes the connection.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {

@@ -256,6 +256,10 @@ impl SinkClient for RequestSink {
         self.inbox.flush();
     }
 
+    fn abort_in_flight(&mut self) {
+        self.inbox.request_abort();
+    }
+
     /// Makes a driver that waits to reconnect try at once.
     fn cancel_backoff(&mut self) {
         self.inbox.retry_requested.notify_waiters();

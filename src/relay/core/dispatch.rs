@@ -134,12 +134,11 @@ impl Dispatch {
         self.sinks().map(SinkDispatcher::status_between_sessions).collect()
     }
 
-    /// Withdraws the events that paused sinks still have in flight, and fills in each pause's
-    /// `is_drained` and `in_doubt`.
-    pub fn drain_between_sessions(&mut self, pauses: &mut [PausedSink]) {
-        for sink in &mut self.sinks {
+    /// Fills in each pause's `is_drained` and `in_doubt` while no session is running.
+    pub fn describe_pauses_between_sessions(&self, pauses: &mut [PausedSink]) {
+        for sink in &self.sinks {
             if let Some(pause) = pauses.iter_mut().find(|pause| pause.sink == sink.name) {
-                sink.drain_between_sessions(pause);
+                sink.describe_pause_between_sessions(pause);
             }
         }
     }

@@ -68,8 +68,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A request from the relay to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command {
-    /// Purge the events in flight, so that the relay can park them during an outage. Accept no more
-    /// until a broker answers.
+    /// Purge the events in flight, so that the relay can park them during an outage, or because it
+    /// no longer owns the stream. Accept no more until a broker answers.
     Withdraw,
     /// Purge the events of a hanging broker after a shorter timeout than usual, because the relay's
     /// window is full.
@@ -190,6 +190,15 @@ impl Pool {
     /// changing.
     pub(super) fn has_several_producers(&self) -> bool {
         self.size() > 1 || self.phase != Phase::Running
+    }
+
+    pub(super) fn has_in_flight(&self) -> bool {
+        self.assignment.in_flight() > 0
+    }
+
+    /// Whether the relay has withdrawn its events, and has sent none since.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.is_withdrawn
     }
 
     /// Queues the command unless it repeats an earlier one, and returns whether it was queued.

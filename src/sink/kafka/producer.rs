@@ -28,7 +28,7 @@ use super::login::LatestLogin;
 use super::pipelining::{PartitionPipelines, ReportVerdict, UNKNOWN_OFFSET};
 use super::shared::Shared;
 use super::throttle::throttle_times;
-use super::{error, failures, merging, partition, size};
+use super::{error, failures, merging, partition, size, sockets};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
@@ -91,10 +91,14 @@ pub(super) fn create(
         deliveries: Arc::clone(deliveries),
         login: shared.login.as_ref().map(|login| Mutex::new(login.subscribe())),
     };
+    let bootstrap_servers = sockets::take_bootstrap_servers(&mut properties);
     let producer = Producer::from_config_and_context(&properties, callbacks)
         .map_err(|error| error::client_creation_failed(&error))?;
     if shared.merges_requests {
         merging::enable(producer.client());
+    }
+    if let Some(servers) = &bootstrap_servers {
+        sockets::connect(producer.client(), servers);
     }
     Ok(producer)
 }
@@ -294,12 +298,15 @@ fn single_message_batch_bytes(message: &BorrowedMessage<'_>) -> usize {
 ///
 /// - `enable.gapless.guarantee` is experimental. The sink sets it deliberately, because ordering
 ///   depends on it.
+/// - `bootstrap.servers` is missing. [`sockets::connect`] adds the servers afterwards.
 /// - The request for a producer ID (`GETPID`) failed because a broker that has just started is
 ///   still loading its state.
 /// - That request failed because the client has closed its bootstrap connection.
 fn is_harmless_warning(facility: &str, text: &str) -> bool {
     match facility {
-        "CONFWARN" => text.contains("enable.gapless.guarantee"),
+        "CONFWARN" => ["enable.gapless.guarantee", "No `bootstrap.servers`"]
+            .iter()
+            .any(|it| text.contains(it)),
         "GETPID" => ["Coordinator load in progress", "Broker handle destroyed"]
             .iter()
             .any(|it| text.contains(it)),

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::admin::{ADMIN_TIMEOUT, Lookup, look_up_topic};
 use super::client_limits::ClientLimits;
 use super::producer::{self, Deliveries, Producer};
-use super::properties;
 use super::shared::Shared;
+use super::{properties, sockets};
 use crate::primitives::failure::Failure;
 use crate::sink::{Lane, Pace};
 
@@ -199,19 +199,30 @@ impl Producers {
     }
 
     /// Empties the producers when the sink stops. It waits for the events in flight until
-    /// `deadline` or the first failure, and purges the rest.
+    /// `deadline` or the first failure, purges the rest, and disconnects.
     pub(super) fn close(&self, deadline: Instant) {
-        self.release_held();
         let timeout = deadline.saturating_duration_since(Instant::now());
+        if !timeout.is_zero() {
+            self.release_held();
+        }
         // A pause in the acknowledgements must not end this wait early, so the timeout without
         // progress equals the total.
         self.flush(|_| !self.deliveries.has_failed(), timeout, timeout);
         self.purge();
+        self.disconnect();
+    }
+
+    /// Closes the producers' connections, which discards the requests that have not reached a
+    /// broker yet.
+    pub(super) fn disconnect(&self) {
+        for producer in self.iter() {
+            sockets::disconnect(producer.client());
+        }
     }
 
     /// Fails all events that are held back, queued or in flight, and waits for their delivery
     /// reports.
-    fn purge(&self) {
+    pub(super) fn purge(&self) {
         self.purge_held();
         for producer in self.iter() {
             producer.purge(PurgeConfig::default().queue().inflight());

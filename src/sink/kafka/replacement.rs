@@ -64,15 +64,21 @@ pub(super) struct Replacer<'a> {
 }
 
 impl Replacer<'_> {
-    /// Waits briefly for the events in flight, purges the rest, drops the producers, and acts on
-    /// their failures. Returns the reports that the relay must receive before `Report::Reset`,
-    /// and how long to wait before creating new producers.
+    /// Empties the producers, drops them, and acts on their failures. Returns the reports that the
+    /// relay must receive before `Report::Reset`, and how long to wait before creating new
+    /// producers.
     pub(super) fn close(
         &mut self,
         producers: Arc<Producers>,
         why: Replacement,
     ) -> (Vec<Report>, Duration) {
-        producers.drain();
+        let is_withdrawn = !self.monitor.health().accepts_events();
+        if is_withdrawn {
+            // The producers would keep sending while they drain.
+            producers.purge();
+        } else {
+            producers.drain();
+        }
         let failures = producers.deliveries.take_failures();
         let fatal = producers.fatal_error();
         let batch_size = producers.batch_size;
@@ -90,6 +96,11 @@ impl Replacer<'_> {
             self.shared.throttle_times.lock().on_rejected(Instant::now());
         }
 
+        // A request without an answer may still be in its socket. Otherwise the connections are
+        // left alone, so that a lookup in progress does not fail.
+        if failures.iter().any(|failed| failed.may_be_written) {
+            producers.disconnect();
+        }
         drop(producers);
         self.monitor.clear_in_flight();
         tracing::info!(

@@ -27,6 +27,7 @@ use super::message::MessageLimits;
 use super::runtime::{self, BrokerRuntime, BrokerStream};
 use super::tap::Tap;
 use crate::config::{AmqpUrl, PasswordSource, RabbitMqConfig, Sasl, Secret};
+use crate::net::linger::discard_on_close;
 use crate::net::{password, tls};
 use crate::primitives::failure::{Failure, FailureClass};
 
@@ -203,6 +204,7 @@ impl Connector {
         let connecting = async {
             let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
             stream.set_nodelay(true)?;
+            discard_on_close(&SockRef::from(&stream))?;
             let socket_guard = SocketGuard(SockRef::from(&stream).try_clone()?);
             Ok::<_, std::io::Error>((stream, socket_guard))
         };

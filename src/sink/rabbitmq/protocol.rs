@@ -16,6 +16,9 @@ pub(super) enum Command {
     /// accepts no new ones until the broker has answered the messages that were already
     /// published, or their channel has been replaced.
     Withdraw,
+    /// Like `Withdraw`, but drop the connection instead of waiting for the broker's answers, so
+    /// that the messages which have not reached the broker never do.
+    Abort,
     /// Try each failing destination with its next message, without waiting for its backoff to end.
     RetryNow,
     /// Shut down by this deadline. Until then, wait for the confirms of the messages in flight.

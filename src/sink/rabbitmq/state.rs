@@ -58,7 +58,7 @@ enum Phase {
     Open,
     /// The relay has withdrawn its deliveries. The sink awaits their confirms, but does not report
     /// them. Disconnecting instead could break the order, because the broker could still store
-    /// those messages after later ones of the same key.
+    /// those messages after later ones of the same key. Only [`Command::Abort`] accepts that.
     Withdrawn,
     OpeningChannel,
     /// There is no connection. The failure says why it was lost, or why the last attempt failed.
@@ -87,6 +87,8 @@ pub(super) struct PublishState {
     /// Whether the relay has withdrawn its deliveries and offered none since. A repeated
     /// `Withdraw` is then ignored.
     is_withdrawn: bool,
+    /// Whether the relay has aborted its deliveries since the last call of `next_actions`.
+    is_abort_pending: bool,
     /// Whether a message was refused because too many were in flight, so that the relay waits for
     /// `Report::Room`.
     awaits_room: bool,
@@ -129,6 +131,7 @@ impl PublishState {
             // There has been no reset yet, so the relay may send at once.
             required_reports: Some(0),
             is_withdrawn: false,
+            is_abort_pending: false,
             awaits_room: false,
             accepted: Vec::new(),
             probe: None,
@@ -189,6 +192,13 @@ impl PublishState {
                     self.stop_accepting(Phase::Withdrawn);
                 }
                 self.reports.push(Report::Reset(Pace::Normal));
+            }
+            Command::Abort if self.in_flight() == 0 && matches!(self.phase, Phase::Open) => {}
+            Command::Abort => {
+                self.on_command(Command::Withdraw, now);
+                // The driver may have events of this connection that it has not passed on yet, so
+                // the connection is dropped only after those.
+                self.is_abort_pending = true;
             }
             Command::RetryNow => self.destinations.end_backoffs(now),
             Command::Stop(at) => {
@@ -258,6 +268,13 @@ impl PublishState {
 
     /// Appends what the driver must do now.
     pub(super) fn next_actions(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let is_aborted = mem::take(&mut self.is_abort_pending);
+        if is_aborted && self.in_flight() > 0 {
+            let reason = "RabbitMQ had not confirmed all events when the relay had to stop sending";
+            let failure = Failure::transient(reason).unacknowledged();
+            self.on_event(BrokerEvent::ConnectionLost(failure), now);
+        }
+
         self.dispatch(now);
         let is_idle = self.in_flight() == 0;
         let is_blocked = self.progress_at.is_none();
@@ -267,7 +284,7 @@ impl PublishState {
         }
         if self.stop_deadline.is_some_and(|at| is_idle || now >= at) {
             // A sink that exits starts no more probes, channels or connections.
-            self.actions.retain(|it| matches!(it, Action::Publish(..)));
+            self.actions.retain(|it| matches!(it, Action::Publish(..) | Action::Disconnect(_)));
             self.actions.push(Action::Exit);
         }
         actions.append(&mut self.actions);

@@ -83,9 +83,9 @@ impl<C: Connector> RequestDriver<C> {
         }
     }
 
-    /// Sends events on `connection` until it closes, the receiver is unreachable or the sink stops.
-    /// In the last two cases, it first awaits the requests in flight. An abandoned request
-    /// could otherwise reach the receiver after its own retry.
+    /// Sends events on `connection` until it closes, the relay aborts them, the receiver is
+    /// unreachable or the sink stops. In the last two cases, it first awaits the requests in
+    /// flight. An abandoned request could otherwise reach the receiver after its own retry.
     async fn serve(&self, connection: &C::Connection) {
         // A sink uses either `singles` or `batches`. They are separate so that a sink which sends
         // single events allocates nothing for batches.
@@ -96,6 +96,12 @@ impl<C: Connector> RequestDriver<C> {
         let mut closed = pin!(connection.closed());
         let mut reports = Vec::new();
         loop {
+            if self.inbox.take_abort_request(events_in_flight > 0) {
+                self.inbox.mailbox.put_all(reports);
+                // Dropping the futures cancels their requests.
+                return;
+            }
+
             let max_events = if must_reconnect { 0 } else { self.connector.concurrency() };
             while events_in_flight < max_events {
                 let events = self.inbox.take(max_events - events_in_flight);

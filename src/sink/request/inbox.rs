@@ -3,6 +3,7 @@
 //! The inbox is open while the driver has a connection. Closing it reports a [`Report::Reset`].
 
 use std::collections::VecDeque;
+use std::mem;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -46,6 +47,8 @@ struct InboxState {
     required_reports: Option<u64>,
     /// Whether `push` has declined an event, so that the relay waits for `Report::Room`.
     must_report_room: bool,
+    /// Whether the driver must cancel its requests, and has not seen that yet.
+    is_abort_requested: bool,
     /// Whether the driver was told to end once it is idle.
     is_finishing: bool,
 }
@@ -130,6 +133,22 @@ impl RequestInbox {
         state.queue.drain(..count).collect()
     }
 
+    /// Tells the driver to give up the events that are queued or in flight.
+    pub(super) fn request_abort(&self) {
+        let mut state = self.state.lock();
+        // A closed inbox has neither.
+        state.is_abort_requested = state.required_reports.is_some();
+        self.work_available.notify_one();
+    }
+
+    /// Takes a pending request to abort, and returns whether there is anything to abort.
+    /// `has_requests` says that the driver has requests in flight.
+    pub(super) fn take_abort_request(&self, has_requests: bool) -> bool {
+        let mut state = self.state.lock();
+        let is_requested = mem::take(&mut state.is_abort_requested);
+        is_requested && (has_requests || !state.queue.is_empty())
+    }
+
     /// Starts to accept events. `was_blocked` says that the driver has reported the sink as
     /// blocked, which this revokes.
     pub(super) fn open(&self, was_blocked: bool) {
@@ -146,6 +165,7 @@ impl RequestInbox {
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.required_reports = None;
+        state.is_abort_requested = false;
         state.unflushed_events = 0;
         state.flush_sizes.clear();
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();

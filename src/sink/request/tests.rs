@@ -99,6 +99,21 @@ async fn batches_stay_full_when_replies_arrive_while_the_relay_enqueues() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_abort_cancels_the_requests_in_flight_and_withdraws_the_queued_events() {
+    let mut fixture = Fixture::start().await;
+    let request = fixture.send(0..10).await;
+    fixture.enqueue(10..13);
+    fixture.sink.abort_in_flight();
+    assert_eq!(fixture.reports().await, ["withdrew 3", "reset", "Room"]);
+    assert!(request.replies.is_closed(), "the request is still waiting for its response");
+
+    // An idle sink keeps its connection, and still sends the next event.
+    fixture.sink.abort_in_flight();
+    assert_eq!(fixture.reports().await, Vec::<String>::new());
+    fixture.send(0..1).await.accept();
+}
+
 /// Events from before and after a call to `end_batch` go into different requests.
 #[tokio::test(start_paused = true)]
 async fn requests_that_the_relay_has_ended_separately_are_not_merged() {

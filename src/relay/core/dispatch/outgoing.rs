@@ -259,9 +259,7 @@ impl SinkDispatcher {
     /// If a retry is in flight to an unreachable broker, withdraws all events from the sink's
     /// client. They stay queued here.
     pub fn withdraw_retries(&mut self) {
-        if self.blocked.sink_failure().is_some()
-            && self.order.is_any_in_flight(|event| event.origin.retry().is_some())
-        {
+        if self.is_down() && self.order.is_any_in_flight(|event| event.origin.retry().is_some()) {
             self.sink.withdraw_all();
         }
     }
@@ -324,10 +322,14 @@ impl SinkDispatcher {
         self.is_evicting
     }
 
-    /// Whether the sink has reported itself as blocked for all destinations. A paused sink counts
-    /// as unreachable too.
+    /// Whether the sink has reported itself as blocked for all destinations.
+    pub fn is_down(&self) -> bool {
+        self.blocked.sink_failure().is_some()
+    }
+
+    /// Whether the sink is down or paused.
     pub fn is_unreachable(&self) -> bool {
-        self.is_paused() || self.blocked.sink_failure().is_some()
+        self.is_paused() || self.is_down()
     }
 
     /// Whether events may be offered to the sink's client. Every path to [`Self::enqueue`] must

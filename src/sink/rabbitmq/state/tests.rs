@@ -35,6 +35,8 @@ enum Step {
     TakeReports,
     /// The relay takes all its deliveries back.
     Withdraw,
+    /// The relay no longer owns the stream.
+    Abort,
     RetryNow,
     /// The broker acks a message. Like `Nack` and `Return`, it has an index into the unconfirmed
     /// ones, modulo their count.
@@ -151,6 +153,10 @@ impl Model {
             for action in actions {
                 self.carry_out_action(action);
             }
+            if matches!(step, Step::Abort) {
+                let has_messages = !self.published.is_empty() || self.probe.is_some();
+                assert!(!has_messages, "the connection still carries an aborted message");
+            }
         }
     }
 
@@ -193,6 +199,10 @@ impl Model {
             Step::Withdraw => {
                 self.batch.clear();
                 self.state.on_command(Command::Withdraw, self.now);
+            }
+            Step::Abort => {
+                self.state.accept(&mut self.batch, self.reports_taken);
+                self.state.on_command(Command::Abort, self.now);
             }
             Step::RetryNow => self.state.on_command(Command::RetryNow, self.now),
             other => return Some(other),
@@ -351,6 +361,7 @@ fn step() -> impl Strategy<Value = Step> {
         5 => Just(Step::Seal),
         6 => Just(Step::TakeReports),
         1 => Just(Step::Withdraw),
+        1 => Just(Step::Abort),
         1 => Just(Step::RetryNow),
         5 => any::<usize>().prop_map(Step::Ack),
         1 => any::<usize>().prop_map(Step::Nack),
@@ -385,6 +396,20 @@ proptest! {
         model.run([Step::Enqueue(0)]);
         model.recover_and_drain();
         prop_assert_eq!(model.acknowledged, acknowledged + 1);
+    }
+}
+
+#[test]
+fn an_abort_drops_only_a_connection_that_has_unconfirmed_messages() {
+    // The last case has withdrawn its message, which the relay then no longer counts as in flight.
+    for (step, link) in [
+        (Step::Ack(0), Link::Up),
+        (Step::Wait(1), Link::NeedsConnection),
+        (Step::Withdraw, Link::NeedsConnection),
+    ] {
+        let mut model = Model::without_pipelining();
+        model.run([Step::Enqueue(0), Step::Seal, step, Step::TakeReports, Step::Abort]);
+        assert_eq!(model.link, link, "{step:?}");
     }
 }
 

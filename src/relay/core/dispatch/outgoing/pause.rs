@@ -73,16 +73,16 @@ impl SinkDispatcher {
         if self.is_drained() {
             return;
         }
-        if self.blocked.sink_failure().is_some() {
+        if self.is_down() {
             self.sink.withdraw_all();
         } else {
             self.sink.withdraw_stalled();
         }
     }
 
-    /// Withdraws the events that the client of this paused sink still has from the last session,
-    /// and updates `status`. The reports stay in the mailbox for the next session.
-    pub fn drain_between_sessions(&mut self, status: &mut PausedSink) {
+    /// Records in `status` what has become of the events that this paused sink had in flight when
+    /// the last session ended. The reports stay in the mailbox for the next session.
+    pub fn describe_pause_between_sessions(&self, status: &mut PausedSink) {
         // Add the last session's events in flight to the unanswered ones, except those that the
         // sink has withdrawn unsent, and then apply the reports that have arrived since. This uses
         // a copy, because the next session applies the same reports.
@@ -98,11 +98,6 @@ impl SinkDispatcher {
 
         status.is_drained = !unanswered.is_any_in_client();
         status.in_doubt = unanswered.count();
-        if !status.is_drained {
-            // Only a session keeps `self.blocked` current, so the broker may be down even if it is
-            // not listed as blocked.
-            self.sink.withdraw_all();
-        }
     }
 
     /// Removes and returns all events that are not in flight.

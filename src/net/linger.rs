@@ -1,0 +1,21 @@
+//! Keeps a closed socket from delivering events.
+//!
+//! After `close`, the kernel normally keeps retransmitting what the peer has not acknowledged, for
+//! minutes and even if the process has died. When a network returns, those events would reach the
+//! broker behind the newer ones that another connection or instance has sent meanwhile.
+
+use std::io;
+use std::time::Duration;
+
+use socket2::Socket;
+
+use crate::primitives::sabotage::{self, Fault};
+
+/// Sets `SO_LINGER` to zero, so that closing the socket resets the connection and discards its
+/// unsent data. Call this before the first write, which also covers a process that is killed.
+pub(crate) fn discard_on_close(socket: &Socket) -> io::Result<()> {
+    if sabotage::active(Fault::LingerAfterClose) {
+        return Ok(());
+    }
+    socket.set_linger(Some(Duration::ZERO))
+}
