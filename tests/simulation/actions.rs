@@ -268,7 +268,10 @@ pub enum Action {
     Crash,
     /// The process freezes and another takes over. The first resumes when the second exits.
     Takeover,
-    /// Restarts the process with a changed configuration, unless another process is frozen.
+    /// Another process takes over as early as it can, while this one keeps running. As with
+    /// `Takeover`, this one's next action follows its successor's exit.
+    Supersede(Loss),
+    /// Restarts the process with a changed configuration, unless a superseded process is alive.
     Reconfigure(ConfigEdit),
     /// Starts a session that reads up to this many unconfirmed events from their table instead of
     /// the WAL.
@@ -303,6 +306,15 @@ impl Action {
                 | Self::Resend(_)
         )
     }
+}
+
+/// How a running relay loses its stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Its connection hangs, and its ownership expires.
+    Expiry,
+    /// Its connection is closed.
+    Disconnection,
 }
 
 /// A change of the configuration. Repeating it undoes it.

@@ -113,9 +113,6 @@ pub struct EventFacts {
     pub may_repeat: bool,
     /// An operator has skipped it, and was not warned that a broker may have it.
     pub is_retracted: bool,
-    /// It was in flight in a relay that was superseded, so it may reach the broker after events
-    /// that the successor has sent.
-    pub may_be_late: bool,
     /// The WAL position after the write that put the event into the store of parked events. It is
     /// `None` while the event is not there.
     pub stored_at: Option<Position>,
@@ -338,11 +335,11 @@ impl World<'_> {
             } else {
                 self.check_order(message)?;
             }
-            if message.is_superseded {
-                // The message was in flight when another relay took over. Its sender could not know
+            if message.was_frozen {
+                // The message was in flight when its relay froze. Its sender could not know
                 // what the successor would skip or send, or which partitions the
                 // successor would use, so the two checks below are waived.
-                self.coverage.exempt(Exemption::InFlightAtTakeover, 1);
+                self.coverage.exempt(Exemption::InFlightInFrozenRelay, 1);
             } else {
                 self.check_new_partition(message)?;
                 self.check_delivery_allowed(id)?;

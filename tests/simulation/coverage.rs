@@ -61,6 +61,8 @@ situations! {
     WindowFull, CrashWithPendingJob,
     // A broker stored a message from a relay after another process had taken over.
     WriteAfterTakeover,
+    // The relay aborted messages in flight, or was superseded while it was running and had some.
+    Aborted, SupersededInFlight,
     // A session ended because it was asked to stop, or because it lost its source.
     CleanStop, Reconnect,
     // A session lost its source before its receipts were stored, so they were carried over to the
@@ -99,12 +101,12 @@ situations! {
 /// Why a check was not applied to an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exemption {
-    /// A relay had sent the event before it was superseded, and the broker received it afterwards.
-    InFlightAtTakeover,
+    /// A relay had sent the event before it froze, and the broker received it after a takeover.
+    InFlightInFrozenRelay,
     /// A superseded relay answered the request to skip the event.
     SkipAnsweredAfterTakeover,
-    /// A key ends on this old event, which a superseded relay had in flight.
-    LastRecordOfSupersededRelay,
+    /// A key ends on this old event, which a frozen relay had in flight.
+    LastRecordOfFrozenRelay,
     /// A key ends on this old event, but a resend has listed the key as incomplete for that
     /// destination.
     KeyListedAsIncomplete,

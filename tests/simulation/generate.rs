@@ -9,8 +9,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::actions::{
-    Action, BatchError, Broker, ConfigEdit, Degradation, Execution, History, Kind, NO_KEY, Setting,
-    TOPIC_COUNT,
+    Action, BatchError, Broker, ConfigEdit, Degradation, Execution, History, Kind, Loss, NO_KEY,
+    Setting, TOPIC_COUNT,
 };
 use crate::source::{MAX_BATCH, WAL_BUDGET};
 
@@ -90,6 +90,7 @@ const CHOICES: &[Choice] = &[
     (1, 0.25, |_| Action::Stop),
     (2, 0.4, |_| Action::Crash),
     (1, 0.3, |_| Action::Takeover),
+    (1, 0.3, |it| Action::Supersede(pick(&mut it.rng, &[Loss::Expiry, Loss::Disconnection]))),
     (2, 0.4, |it| Action::Reconfigure(it.edit())),
     // A backfill reads up to this many events.
     (2, 0.25, |it| Action::ReadTable(1 + it.candidate_index())),

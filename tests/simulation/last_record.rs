@@ -1,8 +1,7 @@
 //! Checks in the core's simulation that resent events arrive in order, and that each key ends on
 //! its newest event unless a resend has listed it as incomplete.
 //!
-//! An event is *abandoned* if its key may continue without it, as after a skip. It *may be late* if
-//! a relay had it in flight when another took over.
+//! An event is *abandoned* if its key may continue without it, as after a skip.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +43,7 @@ impl World<'_> {
         // other than `Valid` may have been rejected.
         let is_retry = !deduplicates
             && (self.facts[id].was_rejected || self.wal.events[id].kind != Kind::Valid);
-        if is_retry || self.facts[id].may_be_late || earlier().all(|it| it.event < id) {
+        if is_retry || message.was_frozen || earlier().all(|it| it.event < id) {
             return Ok(true);
         }
         // Disorder is excused only if the list of incomplete keys has an entry for the whole table
@@ -98,8 +97,8 @@ impl World<'_> {
             if key == NO_KEY || newest.is_none_or(|newest| last.event >= newest) {
                 continue;
             }
-            if self.facts[last.event].may_be_late {
-                self.coverage.exempt(Exemption::LastRecordOfSupersededRelay, 1);
+            if last.was_frozen {
+                self.coverage.exempt(Exemption::LastRecordOfFrozenRelay, 1);
                 continue;
             }
             // The only remaining excuse is that a resend has listed the key or its table as

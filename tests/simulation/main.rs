@@ -31,6 +31,7 @@
 //! | `Reports` | The core takes the sinks' reports |
 //! | `Deny`, `Unavailable`, `Allow` | The topic starts or stops failing |
 //! | `Takeover` | The relay freezes and is superseded. It resumes when its successor exits |
+//! | `Supersede` | The same for a relay that keeps running, and so must send nothing late |
 //! | `ExpectInFlight`, `ExpectStored` | Assert the number of a sink's unacknowledged messages, or of the stored events |
 //!
 //! An event's `Kind` decides how it is treated. The broker rejects `Poison`, and the sink's client

@@ -30,7 +30,7 @@
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
-use crate::actions::{Action, Broker, ConfigEdit, Degradation, History, Kind, Setting};
+use crate::actions::{Action, Broker, ConfigEdit, Degradation, History, Kind, Loss, Setting};
 use crate::checks::Check;
 use crate::{DEFAULT_HISTORIES, generate, producer_expiry, shrink, world};
 
@@ -55,6 +55,7 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::ForgetIncomplete, Check::LastRecord),
         (Fault::ResendPastFailure, Check::Resend),
         (Fault::IgnoreWalBudget, Check::Isolation),
+        (Fault::KeepEventsInClient, Check::LastRecord),
         // This leaves parked events with their old routes after a change of the configuration.
         (Fault::SkipReroute, Check::Order),
         // This rejects an event that needs a newer schema version, without first asking the
@@ -115,6 +116,27 @@ fn a_superseded_relay_starts_no_request() {
             &[SavePosition, LoseSource, Crash, Run, Run, Crash],
         ],
     );
+}
+
+/// The sabotage leaves the events in flight in the client of a relay that has lost its stream.
+#[test]
+fn a_superseded_relay_aborts_its_events_in_flight() {
+    use Action::*;
+    for loss in [Loss::Expiry, Loss::Disconnection] {
+        for (broker, topic) in [(Broker::Kafka, 0), (Broker::RabbitMq, 2)] {
+            let event = Insert(0, topic, Kind::Valid);
+            let in_flight = [event, Run, Run, Run, event, RunSource, ExpectInFlight(broker, 1)];
+            // Without the outage, the relay does not know that its broker is not answering.
+            for outage in [&[][..], &[BrokerDown(broker)]] {
+                assert_caught(
+                    Fault::KeepEventsInClient,
+                    Check::Duplicate,
+                    Setting::Receipts,
+                    &[&in_flight, outage, &[Supersede(loss), event]],
+                );
+            }
+        }
+    }
 }
 
 #[test]

@@ -6,11 +6,13 @@
 //!
 //! The submodules run the actions that are scenarios with their own checks: an outage of all
 //! destinations (`outage`), a catch-up in which no key may starve (`progress`), and a degraded
-//! destination that must not delay the others (`timeliness`). `pause` pauses and resumes sinks.
+//! destination that must not delay the others (`timeliness`). `pause` pauses and resumes sinks,
+//! and `takeover` lets another process take the stream.
 
 mod outage;
 mod pause;
 mod progress;
+mod takeover;
 mod timeliness;
 
 use std::iter;
@@ -351,33 +353,11 @@ impl<'a, 'h> Session<'a, 'h> {
                     .record_if(Reached::CrashWithPendingJob, !self.store_worker.jobs.is_empty());
                 self.exit = Some(Exit::Process);
             }
-            Action::Takeover => {
-                // This process loses its lease and freezes, so its messages in flight may arrive
-                // late.
-                self.core.set_owned_until(Some(self.world.now));
-                for id in self.clients.iter().flat_map(|it| it.0.lock().events_in_flight()) {
-                    if let Some(facts) = self.world.facts.get_mut(id) {
-                        facts.may_be_late = true;
-                    }
-                }
-                for client in self.clients {
-                    client.0.lock().supersede();
-                }
-
-                // The successor takes the following actions. This process resumes after it, unless
-                // the simulation is over.
-                self.world.frozen_processes += 1;
-                let successor_exit = self.world.run_process()?;
-                self.exit = (successor_exit == Exit::Drained).then_some(Exit::Drained);
-                self.world.frozen_processes -= 1;
-                // The empty change gives this process's clients the conditions that have changed
-                // meanwhile.
-                self.change_conditions(|_| {});
-                self.pass_pauses();
-            }
-            // The frozen process would resume with its old routes, but the checks know only one
+            Action::Takeover => self.freeze_and_take_over()?,
+            Action::Supersede(loss) => self.supersede(loss)?,
+            // A superseded process would resume with its old routes, but the checks know only one
             // configuration.
-            Action::Reconfigure(_) if self.world.frozen_processes > 0 => {}
+            Action::Reconfigure(_) if self.world.superseded_processes > 0 => {}
             Action::Reconfigure(edit) => {
                 self.world.reconfigure(edit);
                 self.exit = Some(Exit::Process);

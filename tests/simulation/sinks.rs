@@ -111,8 +111,8 @@ pub struct Message {
     /// belongs to.
     pub resend_header: Option<Bytes>,
     pub key: Key,
-    /// Whether the message was in flight when another relay took over.
-    pub is_superseded: bool,
+    /// Whether the message was in flight in a frozen relay when another took over.
+    pub was_frozen: bool,
     /// Whether the message follows the sink's first *eviction*, in which Kafka forgets an
     /// idempotent producer without warning. The broker then accepts any sequence number, so a
     /// later batch can overtake a failed one. The sink cannot foresee the first eviction, so the
@@ -295,7 +295,7 @@ impl SinkClient for SharedClient {
             resend_header: resend_header.and_then(|(_, value)| value.cloned()),
             // A simulated aggregate ID is one decimal digit.
             key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
-            is_superseded: false,
+            was_frozen: false,
             follows_eviction: false,
         };
         self.0.lock().enqueue(id, message)
@@ -320,6 +320,23 @@ impl SinkClient for SharedClient {
             Broker::RabbitMq => client.abandon_in_flight(),
         }
         client.report(Report::Reset(Pace::Normal));
+    }
+
+    /// Discards all messages in flight, including those that a withdrawal has left on their way.
+    fn abort_in_flight(&mut self) {
+        let mut client = self.0.lock();
+        if client.in_flight.is_empty() {
+            return;
+        }
+        client.observations.push(Observation::Reached(Reached::Aborted));
+
+        match client.broker {
+            Broker::Kafka => {
+                drop(client);
+                self.withdraw_all();
+            }
+            Broker::RabbitMq => client.reset(Pace::Normal),
+        }
     }
 }
 
@@ -348,11 +365,10 @@ impl Client {
         self.in_flight.iter().map(|it| it.message.event).collect()
     }
 
-    /// Flags the messages in flight when another relay takes over, because they can still reach the
-    /// broker.
-    pub fn supersede(&mut self) {
+    /// Flags the messages in flight when the relay freezes, because it cannot abort them then.
+    pub fn freeze(&mut self) {
         for in_flight in &mut self.in_flight {
-            in_flight.message.is_superseded = true;
+            in_flight.message.was_frozen = true;
         }
     }
 
@@ -655,7 +671,7 @@ impl Client {
         is_invalid && !self.conditions.accepts_poison
     }
 
-    fn is_down(&self) -> bool {
+    pub fn is_down(&self) -> bool {
         self.conditions.is_down[self.broker as usize]
     }
 

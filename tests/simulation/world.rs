@@ -73,9 +73,9 @@ pub struct World<'h> {
     pub facts: Vec<EventFacts>,
     /// The number of events that precede the confirmed position.
     pub confirmed_events: usize,
-    /// The number of relay processes that were frozen by a takeover, and will resume when their
-    /// successor exits.
-    pub frozen_processes: usize,
+    /// The number of relay processes that were superseded, and will resume when their successor
+    /// exits.
+    pub superseded_processes: usize,
     /// The situations that this simulation has reached.
     pub coverage: Coverage,
     history: &'h History,
@@ -154,7 +154,7 @@ impl<'h> World<'h> {
             message_count_at_session_start: 0,
             facts: Vec::new(),
             confirmed_events: 0,
-            frozen_processes: 0,
+            superseded_processes: 0,
             coverage: Coverage::default(),
             history,
             actions_taken: 0,
