@@ -9,7 +9,7 @@
 //! | `postgres`, `nats`, `nginx` | Servers that a test starts for itself |
 //! | `amazon` | Emulators of SQS and SNS, and a reader for their messages |
 //! | `http` | A minimal HTTP client |
-//! | `proxy` | A TCP proxy that simulates network faults |
+//! | `proxy`, `packet_filter` | A TCP proxy that simulates network faults, and the socket filter with which it drops packets |
 //! | `namespace` | A Linux network namespace, in which the benchmarks run PostgreSQL |
 //! | `binary` | Command lines that run the `pgoutbox` binary |
 //! | `blocking` | A Tokio runtime on which synchronous tests call asynchronous clients |
@@ -29,6 +29,7 @@ pub(crate) mod log;
 pub(crate) mod shared_servers;
 pub(crate) mod process;
 pub(crate) mod http;
+pub(crate) mod packet_filter;
 pub(crate) mod proxy;
 pub(crate) mod namespace;
 pub(crate) mod postgres;

@@ -1,8 +1,13 @@
 //! Provides a TCP proxy on loopback, with which tests simulate network faults between the relay and
-//! a server. It can freeze, delay, close or refuse connections.
+//! a server. It can freeze, delay, close or refuse connections, and drop their packets.
 
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -10,7 +15,11 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
+use super::packet_filter::PacketFilter;
 use super::port::free_port;
+
+/// The bytes that clients have sent, by the client's port.
+type Requests = BTreeMap<u16, Vec<u8>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
@@ -45,6 +54,10 @@ pub(crate) struct Proxy {
     mode: watch::Sender<Mode>,
     /// Each notification closes all open connections.
     resets: watch::Sender<()>,
+    /// Covers the listener and the sockets that it has accepted.
+    packet_filter: Arc<PacketFilter>,
+    /// This is `None` unless requests are being recorded.
+    recorded: Arc<Mutex<Option<Requests>>>,
     /// This task owns the listener and all connections. It is `None` while the proxy does not
     /// listen.
     task: Option<JoinHandle<()>>,
@@ -79,7 +92,14 @@ impl Proxy {
     async fn new(ports: Ports) -> Self {
         let mode = watch::Sender::new(Mode::Pass);
         let resets = watch::Sender::new(());
-        let mut this = Self { ports, mode, resets, task: None };
+        let mut this = Self {
+            ports,
+            mode,
+            resets,
+            packet_filter: Arc::default(),
+            recorded: Arc::default(),
+            task: None,
+        };
         this.listen().await;
         this
     }
@@ -123,6 +143,22 @@ impl Proxy {
         self.mode.send_replace(Mode::Pass);
     }
 
+    /// Starts or stops dropping the clients' packets. Unlike in a freeze, the proxy does not
+    /// receive what a client sends meanwhile, so the client can still discard that.
+    pub(crate) fn set_dropping_packets(&self, is_dropping: bool) -> io::Result<()> {
+        self.packet_filter.set_dropping(is_dropping)
+    }
+
+    /// Starts to record what the clients send.
+    pub(crate) fn record_requests(&self) {
+        *self.recorded.lock() = Some(Requests::new());
+    }
+
+    /// Ends the recording, and returns it.
+    pub(crate) fn take_recorded_requests(&self) -> Requests {
+        self.recorded.lock().take().unwrap_or_default()
+    }
+
     /// Closes every connection, and refuses new ones until [`Proxy::listen`].
     pub(crate) async fn close(&mut self) {
         if let Some(task) = self.task.take() {
@@ -137,7 +173,11 @@ impl Proxy {
         let ports = self.ports;
         let mode = self.mode.subscribe();
         let mut resets = self.resets.subscribe();
+        let packet_filter = Arc::clone(&self.packet_filter);
+        let recorded = Arc::clone(&self.recorded);
+        let covered_listener = packet_filter.cover(&SockRef::from(&listener)).unwrap();
         self.task = Some(tokio::spawn(async move {
+            let _covered_listener = covered_listener;
             let mut connections = JoinSet::new();
             loop {
                 tokio::select! {
@@ -145,8 +185,8 @@ impl Proxy {
                     Ok(()) = resets.changed() => connections.shutdown().await,
                     Some(_) = connections.join_next() => {}
                     Ok((client, _)) = listener.accept() => if mode.borrow().accepts(connections.len()) {
-                        let link = ProxiedConnection { ports, mode: mode.clone(), accepted_at: Instant::now() };
-                        connections.spawn(link.serve(client));
+                        let link = ProxiedConnection { ports, mode: mode.clone(), accepted_at: Instant::now(), recorded: Arc::clone(&recorded) };
+                        connections.spawn(link.serve(client, Arc::clone(&packet_filter)));
                     },
                     else => break,
                 }
@@ -168,12 +208,16 @@ struct ProxiedConnection {
     ports: Ports,
     mode: watch::Receiver<Mode>,
     accepted_at: Instant,
+    recorded: Arc<Mutex<Option<Requests>>>,
 }
 
 impl ProxiedConnection {
     /// Connects to the server, and forwards both directions until they end. The `Option` exists
     /// only to allow `?`, and the caller ignores it.
-    async fn serve(mut self, mut client: TcpStream) -> Option<()> {
+    async fn serve(mut self, mut client: TcpStream, filter: Arc<PacketFilter>) -> Option<()> {
+        let _covered_client = filter.cover(&SockRef::from(&client)).ok()?;
+        let client_port = client.peer_addr().ok().map(|address| address.port());
+
         // Do not connect during a freeze: PostgreSQL's shutdown waits for connections that have
         // sent no startup packet.
         self.wait_until_forwarding().await?;
@@ -182,23 +226,38 @@ impl ProxiedConnection {
 
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
-        let requests = self.clone().forward(from_client, to_server);
-        let responses = self.forward(from_server, to_client);
+        let requests = self.clone().forward(from_client, to_server, client_port);
+        let responses = self.forward(from_server, to_client, None);
         let (outcome, _) = tokio::join!(requests, responses);
         outcome
     }
 
     /// Copies one direction until the end of the stream or an error, and then shuts down the
-    /// writing side. As in [`Self::serve`], the result is ignored.
-    async fn forward(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Option<()> {
+    /// writing side. As in [`Self::serve`], the result is ignored. `client_port` is `None` for the
+    /// responses, which are not recorded.
+    async fn forward(
+        mut self,
+        mut from: ReadHalf<'_>,
+        mut to: WriteHalf<'_>,
+        client_port: Option<u16>,
+    ) -> Option<()> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let length = from.read(&mut buffer).await.unwrap_or(0);
+            self.record(client_port, &buffer[..length]);
             self.wait_until_forwarding().await?;
             self.replace_advertised(&mut buffer[..length]);
             if length == 0 || to.write_all(&buffer[..length]).await.is_err() {
                 return to.shutdown().await.ok();
             }
+        }
+    }
+
+    fn record(&self, client_port: Option<u16>, bytes: &[u8]) {
+        if let Some(port) = client_port
+            && let Some(requests) = self.recorded.lock().as_mut()
+        {
+            requests.entry(port).or_default().extend_from_slice(bytes);
         }
     }
 

@@ -37,6 +37,8 @@ macro_rules! on_every_sink {
     };
 }
 
+mod lost_stream;
+
 on_every_sink!(
     nothing_is_lost_or_reordered_by_outages_and_crashes,
     a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_sinks,
