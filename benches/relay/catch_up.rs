@@ -39,10 +39,9 @@ const KEY_COUNTS: [u64; 3] = [5, 100, 10_000];
 const FULL_SIZE_BENCH_ROWS: u64 = 1_000_000;
 const BACKLOG_EVENTS_PER_TRANSACTION: u64 = 100;
 
-/// How much unrelated WAL follows each transaction of a backlog that is to be parked. The relay
-/// pauses parking if the parked events would take more than a tenth of the WAL that was written
-/// during the outage.
-const UNRELATED_WAL_BYTES_PER_TRANSACTION: u64 = 1280 * 1024;
+/// How much unrelated WAL follows a backlog that is to be parked, so that even a small one exceeds
+/// the WAL budget.
+const UNRELATED_WAL_BYTES: u64 = 2 << 20;
 
 const LIVE_TRANSACTIONS_PER_SECOND: u32 = 10;
 
@@ -152,7 +151,7 @@ async fn run(
     write_backlog(&fixture, workload, location).await;
     relay.wait_state("blocked").await;
     match location {
-        BacklogLocation::Parked => wait_until_parked(&fixture, &relay, workload).await,
+        BacklogLocation::Parked => wait_until_parked(&fixture, workload).await,
         BacklogLocation::Wal => assert_nothing_is_parked(&fixture).await,
     }
     // Otherwise the backlog's WAL could cause a checkpoint during the measurement.
@@ -189,35 +188,25 @@ async fn use_empty_destination(sink: &mut OutageSink) {
 }
 
 async fn write_backlog(fixture: &OutageFixture, workload: Workload, location: BacklogLocation) {
-    // The reference run gets no unrelated WAL, because decoding it would lower the rate that the
-    // catch-up is compared with.
-    let unrelated_wal_bytes = match location {
-        BacklogLocation::Parked => UNRELATED_WAL_BYTES_PER_TRANSACTION,
-        BacklogLocation::Wal => 0,
-    };
     let transactions = workload.backlog_events / BACKLOG_EVENTS_PER_TRANSACTION;
     for _ in 0..transactions {
+        let unrelated_wal_bytes = 0;
         fixture.write(BACKLOG_EVENTS_PER_TRANSACTION, workload.keys, unrelated_wal_bytes).await;
+    }
+    // The reference run gets no unrelated WAL, because decoding it would lower the rate that the
+    // catch-up is compared with.
+    if location == BacklogLocation::Parked {
+        let events = 0;
+        fixture.write(events, workload.keys, UNRELATED_WAL_BYTES).await;
     }
 }
 
 /// Waits until the whole backlog is parked and the slot has advanced past it. Panics if parking
 /// stops short of that.
-async fn wait_until_parked(fixture: &OutageFixture, relay: &Relay, workload: Workload) {
+async fn wait_until_parked(fixture: &OutageFixture, workload: Workload) {
     wait_while_progressing("the whole backlog to be parked", async || {
         let parked_events = fixture.parked_count().await;
-        if parked_events == workload.backlog_events {
-            return Ok(());
-        }
-
-        let status = relay.status().await.unwrap_or_default();
-        // `capped` means that the relay has paused parking until more WAL is written.
-        let needs_more_wal = status["wal_budget"]["state"] == "capped";
-        if needs_more_wal {
-            let events = 0;
-            fixture.write(events, workload.keys, UNRELATED_WAL_BYTES_PER_TRANSACTION).await;
-        }
-        Err(parked_events)
+        if parked_events == workload.backlog_events { Ok(()) } else { Err(parked_events) }
     })
     .await;
 

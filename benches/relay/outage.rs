@@ -69,7 +69,8 @@ pub(crate) async fn run_selected(report: &mut Report) {
             Box::pin(disk_usage_without_unrelated_wal("16MiB")),
             Box::pin(disk_usage_without_unrelated_wal("off"))
         );
-        report.record("outage/only-events", with_budget, "MiB", Some(without_budget));
+        report.record_absolute("outage/only-events", with_budget, "MiB");
+        report.record_absolute("outage/only-events/off", without_budget, "MiB");
     }
     if report.selects("outage/drain") {
         report.record(
@@ -227,15 +228,13 @@ async fn time_parked_drain() -> f64 {
     let _relay = Relay::streaming(&fixture.settings).await;
 
     fixture.sink.stop().await;
-    // Follow each transaction with enough unrelated WAL for its events to be parked. The relay
-    // stops parking if storing the events needs more than a tenth as many bytes as the outage's
-    // WAL.
-    let unrelated_wal_bytes = MIB * 5 / 4;
     let transactions = 1000;
     let events_per_transaction = 100;
     for _ in 0..transactions {
-        fixture.write(events_per_transaction, UNIQUE_KEYS, unrelated_wal_bytes).await;
+        fixture.write(events_per_transaction, UNIQUE_KEYS, NO_UNRELATED_WAL).await;
     }
+    // Exceed the budget, so that the events are parked.
+    fixture.write(/* events */ 0, /* keys */ 1, 128 * MIB).await;
     while fixture.parked_count().await < transactions * events_per_transaction {
         sleep(Duration::from_secs(1)).await;
     }

@@ -50,8 +50,7 @@
 //!
 //! The events of an outage normally stay in the WAL. Once the slot retains more than the configured
 //! *WAL budget*, there is *WAL pressure*: they are parked instead, so that their position can be
-//! confirmed and the WAL released. The *parking allowance* is how many bytes may be parked for that
-//! purpose.
+//! confirmed and the WAL released.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -60,7 +59,7 @@
 //! | [`parking`] | Keeps held and parked events in [`queues`], issues store jobs, and handles operator requests |
 //! | [`overlap`] | Tracks the *repeated keys*, whose backfilled events must be sent again because an older event followed them in the stream |
 //! | [`lookahead`] | Reads past a full window during an outage |
-//! | [`pressure`] | Decides whether an outage parks events so that the source can release its WAL, and how many |
+//! | [`pressure`] | Decides whether an outage parks events so that the source can release its WAL |
 //! | [`resend`] | Executes the resender's orders |
 //! | [`resending`] | Tracks the keys being resent, and the live events that wait for them |
 //! | [`resent`] | Reports the outcome of each resent event to the resender |
@@ -378,7 +377,7 @@ impl<'a> Core<'a> {
         let Pipeline { pressure, startup_failure, dispatch, .. } = &mut *self.cx.pipeline;
         if self.intake.is_looking_ahead() {
             // A session that looks ahead cannot confirm, so parking would release no WAL.
-            pressure.allowance = 0;
+            pressure.allows_parking = false;
         }
         // `startup_failure` says why a sink could not connect at startup. It is obsolete once every
         // sink has found out for itself whether its broker is reachable.
@@ -445,7 +444,7 @@ impl<'a> Core<'a> {
         // to free the window anyway. That happens when WAL pressure parks all events, or when
         // there are dead letters, which are parked even during an outage.
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
-        let wal_budget_parks_all = cx.pipeline.pressure.fits_cap;
+        let wal_budget_parks_all = cx.pipeline.pressure.can_free_window;
         if may_probe
             && !wal_budget_parks_all
             && parker.is_window_full(cx)

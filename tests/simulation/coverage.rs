@@ -82,7 +82,7 @@ situations! {
     BreakerOpen, TimedOut, Isolated,
     // A resend resumed after an interruption, left a key incomplete, or completed such a key.
     ResendRestarted, KeyIncomplete, KeyRepaired,
-    // The WAL budget forced parking, that parking reached its limit, or it let the slot advance.
+    // The WAL budget forced parking, that parking filled the store, or it let the slot advance.
     WalPressure, ParkingCapped, SlotReleased,
     // A resend waited until its queries could see the commits that were already streamed, or until
     // earlier events were confirmed.

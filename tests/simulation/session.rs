@@ -532,8 +532,7 @@ impl<'a, 'h> Session<'a, 'h> {
             });
             self.step(Input::Tick(Health { is_exhausted, log, ..Health::default() }))?;
 
-            // In both states the WAL budget is exceeded. `Capped` means that parking has reached
-            // the limit on the WAL that it may write.
+            // In both states the WAL budget is exceeded. `Capped` means that the store is full.
             self.world
                 .coverage
                 .record_if(Reached::WalPressure, self.budget_state() == BudgetState::Parking);

@@ -23,9 +23,6 @@ pub const MAX_BATCH: usize = 4;
 
 /// How many bytes of WAL the slot may retain during an outage before the relay parks events. Only
 /// unrelated writes can exceed it, because the simulated transactions are tiny.
-///
-/// The value is large enough to let the relay park one event. Parking writes WAL too, so the relay
-/// parks at most a tenth as many bytes as were written during the outage.
 pub const WAL_BUDGET: u64 = 10_000;
 
 /// The transaction ID of the rows of a table read. It imitates an ID that was restored from another

@@ -203,7 +203,7 @@ impl Parker {
         self.has_store()
             && (queues.has_store_job()
                 || queues.rows_awaiting_removal().len() > 0
-                || queues.has_unwritten(self.outage_allowance(cx), cx.now.instant))
+                || queues.has_unwritten(self.is_parking_suspended(cx), cx.now.instant))
     }
 
     /// Samples the progress of a catch-up, for the status.
@@ -461,14 +461,13 @@ impl Parker {
         }
     }
 
-    /// Creates a store job that parks the held events which `flush` selects. During an outage, the
-    /// parking allowance limits their size.
+    /// Creates a store job that parks the held events which `flush` selects.
     fn write_held(&mut self, cx: &mut Context<'_>, flush: Flush) {
         if !self.may_write() {
             return;
         }
-        let allowance_bytes = self.outage_allowance(cx);
-        let events = self.queues.begin_write(flush, allowance_bytes, cx.now.instant);
+        let is_suspended = self.is_parking_suspended(cx);
+        let events = self.queues.begin_write(flush, is_suspended, cx.now.instant);
         if !events.is_empty() {
             let events = events
                 .into_iter()

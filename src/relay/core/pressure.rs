@@ -2,9 +2,9 @@
 //! is PostgreSQL's WAL.
 //!
 //! Events for an unavailable destination normally stay in the WAL. *Pressure* begins once such an
-//! event has waited for a while and the slot's lag exceeds `wal_budget`. Parking writes to the same
-//! database, so the bytes that it adds, its *cost*, have a *cap*: a fraction of the WAL that
-//! parking would release. The parking allowance is the unused part of that cap.
+//! event has waited for a while and the slot's lag exceeds `wal_budget`. All waiting events are
+//! then parked, until the store is full. Parking writes to the same log, so it gains nothing if the
+//! store fills up before the relay has read past those writes, and the log is mostly events.
 //!
 //! Some servers, such as Neon's, drop a slot that has not advanced for too long. There, an outage
 //! that lasts for [`RetainedLog::max_outage`] starts the pressure too, whatever the lag.
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::outbox::{OutboxEvent, Position};
+use crate::outbox::Position;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::parked::ParkedTotals;
 use crate::relay::report::state::{BudgetState, BudgetStatus};
@@ -35,11 +35,6 @@ const MIN_OUTAGE_DURATION: Duration = Duration::from_secs(30);
 /// The state is discarded after this long without a session, because the outage may have ended
 /// under another instance.
 const MAX_SESSION_GAP: Duration = Duration::from_secs(60);
-/// The bytes of a stored row besides its event, including the indexes.
-const ROW_OVERHEAD_BYTES: u64 = 600;
-/// The cap is the WAL that parking would release, divided by this. If a server's WAL consists
-/// mostly of events, unlimited parking would fill its disk even sooner than the retained WAL does.
-const CAP_DIVISOR: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct WalPressure {
@@ -50,11 +45,10 @@ pub(super) struct WalPressure {
     observed_at: Option<Instant>,
     /// What the relay's status shows about the budget, as of the last tick.
     pub(super) status: Option<BudgetStatus>,
-    /// The bytes that may be parked until the next tick.
-    pub(super) allowance: u64,
-    /// All events in memory can be parked now, because the allowance covers them and the store is
-    /// not full.
-    pub(super) fits_cap: bool,
+    /// The events of a total outage may be parked until the next tick.
+    pub(super) allows_parking: bool,
+    /// The pressure calls for parking the events in memory, and the store is not full.
+    pub(super) can_free_window: bool,
     /// The end of the log, and the time, when [`Self::try_abandon_lookahead`] last returned true.
     lookahead_abandoned_at: Option<(Position, Instant)>,
 }
@@ -92,41 +86,32 @@ pub(super) struct ParkingDemand {
     pub(super) read_to: Position,
     /// What the store can still take.
     pub(super) room: ParkedTotals,
-    /// What keeps parking from releasing the log: [`BudgetState::Halted`] or
-    /// [`BudgetState::StoreUnavailable`].
+    /// What keeps parking from releasing the log: [`BudgetState::Halted`], [`BudgetState::Capped`]
+    /// or [`BudgetState::StoreUnavailable`].
     pub(super) blocked_state: Option<BudgetState>,
-}
-
-/// Estimates how many bytes parking this event adds to the database.
-pub(super) fn parking_cost(event: &OutboxEvent) -> u64 {
-    event.tuple.size() as u64 + ROW_OVERHEAD_BYTES
-}
-
-fn total_cost(totals: ParkedTotals) -> u64 {
-    totals.bytes + totals.events * ROW_OVERHEAD_BYTES
 }
 
 impl WalPressure {
     /// Whether events may be parked now, so that those queued for unavailable destinations must be
     /// taken back from the sinks.
     pub(super) fn requires_eviction(&self) -> bool {
-        self.allowance > 0
+        self.allows_parking
     }
 
-    /// Withdraws the last session's allowance, and forgets the outage too if that session ended
+    /// Disallows parking, and forgets the outage too if the last session ended
     /// more than [`MAX_SESSION_GAP`] ago.
     pub(super) fn begin_session(&mut self, now: Instant) {
         if self.observed_at.is_some_and(|at| now > at + MAX_SESSION_GAP) {
             *self = Self::default();
         }
-        self.clear_allowance();
+        self.disallow_parking();
     }
 
-    /// Withdraws the allowance until the next [`Self::update`], without ending the pressure.
-    pub(super) fn clear_allowance(&mut self) {
+    /// Allows no parking until the next [`Self::update`], without ending the pressure.
+    pub(super) fn disallow_parking(&mut self) {
         self.status = None;
-        self.allowance = 0;
-        self.fits_cap = false;
+        self.allows_parking = false;
+        self.can_free_window = false;
     }
 
     /// Ends the pressure once the destination of the event that started it has recovered.
@@ -198,65 +183,65 @@ impl WalPressure {
         self.waiting.is_some() || self.period.is_some()
     }
 
-    /// Recomputes the allowance and the status. `demand` is `None` if there is no outage.
+    /// Decides whether events may be parked, and updates the status. `demand` is `None` if there is
+    /// no outage.
     pub(super) fn update(&mut self, log: RetainedLog, demand: Option<ParkingDemand>) {
-        let status = self.status.insert(BudgetStatus {
+        self.disallow_parking();
+        let mut status = BudgetStatus {
             bytes: log.budget,
             max_outage_seconds: log.max_outage.map(|limit| limit.as_secs()),
             ..BudgetStatus::default()
-        });
-        self.allowance = 0;
-        self.fits_cap = false;
-        let Some(ParkingDemand { confirmed, unsettled, read_to, room, blocked_state }) = demand
-        else {
-            return;
         };
-        // Before the pressure begins, calculate as if it began now, for the estimate in the status.
-        let (start_position, parked) = match &self.period {
-            Some(period) => (period.start_position, period.parked),
-            None => (confirmed, ParkedTotals::default()),
-        };
-
-        // A halted relay gets no allowance. A relay whose store is unavailable does get one,
-        // because it must keep trying to write, or it would never notice that the store has
-        // recovered.
-        if self.period.is_some() && blocked_state != Some(BudgetState::Halted) {
-            let cap = log.end.distance_from(start_position) / CAP_DIVISOR;
-            self.allowance = cap.saturating_sub(total_cost(parked));
-            let store_has_room = room.events > 0 && room.bytes > 0;
-            self.fits_cap = self.allowance >= total_cost(unsettled) && store_has_room;
+        if let Some(demand) = demand {
+            // A relay whose store is unavailable must keep trying to write, or it would never
+            // notice that the store has recovered.
+            self.allows_parking =
+                self.period.is_some() && demand.blocked_state != Some(BudgetState::Halted);
+            self.can_free_window =
+                self.allows_parking && demand.blocked_state != Some(BudgetState::Capped);
+            status.state = match self.period {
+                Some(_) => demand.blocked_state.unwrap_or(BudgetState::Parking),
+                None => BudgetState::Waiting,
+            };
+            status.parking_headroom = self.estimate_headroom(log, demand);
         }
-        status.state = match blocked_state {
-            _ if self.period.is_none() => BudgetState::Waiting,
-            Some(blocked_state) => blocked_state,
-            None if !self.fits_cap => BudgetState::Capped,
-            None => BudgetState::Parking,
-        };
-
-        // Estimate how much more WAL can be written before the store is full, if events keep their
-        // share of the WAL. There is no estimate if their cost exceeds the cap for the WAL read so
-        // far, because parking could then not keep up.
-        let read = ParkedTotals {
-            events: parked.events + unsettled.events,
-            bytes: parked.bytes + unsettled.bytes,
-        };
-        let wal_read = read_to.distance_from(start_position);
-        if blocked_state.is_none() && total_cost(read) <= wal_read / CAP_DIVISOR {
-            let wal_per_event = wal_read / read.events.max(1);
-            let wal_per_byte = wal_read / read.bytes.max(1);
-            let spare_events = room.events.saturating_sub(unsettled.events);
-            let spare_bytes = room.bytes.saturating_sub(unsettled.bytes);
-            let wal_until_full = wal_per_event
-                .saturating_mul(spare_events)
-                .min(wal_per_byte.saturating_mul(spare_bytes));
-            let wal_unread = log.end.distance_from(read_to);
-            status.parking_headroom = wal_until_full.checked_sub(wal_unread);
-        }
+        self.status = Some(status);
     }
 
-    /// Charges a completed write to the allowance.
+    /// Estimates how much more WAL can be written before the store is full, if events keep their
+    /// share of the WAL. Returns `None` if parking is blocked, or if the backlog will not fit by
+    /// the time that parking begins. The slot would then retain parking's own writes, which can
+    /// exceed the WAL that it releases.
+    fn estimate_headroom(&self, log: RetainedLog, demand: ParkingDemand) -> Option<u64> {
+        let ParkingDemand { confirmed, unsettled, read_to, room, blocked_state } = demand;
+        if blocked_state.is_some() {
+            return None;
+        }
+        let (start_position, parked, wal_until_pressure) = if let Some(period) = &self.period {
+            (period.start_position, period.parked, 0)
+        } else {
+            let lag = log.end.distance_from(confirmed);
+            (confirmed, ParkedTotals::default(), log.budget.saturating_sub(lag))
+        };
+
+        let wal_read = read_to.distance_from(start_position);
+        // This multiplies first, because an event can take fewer bytes in the WAL than in memory.
+        let wal_to_fill = |spare: u64, read: u64| {
+            let wal = u128::from(wal_read) * u128::from(spare) / u128::from(read.max(1));
+            u64::try_from(wal).unwrap_or(u64::MAX)
+        };
+        let spare_events = room.events.checked_sub(unsettled.events)?;
+        let spare_bytes = room.bytes.checked_sub(unsettled.bytes)?;
+        let wal_until_event_limit = wal_to_fill(spare_events, parked.events + unsettled.events);
+        let wal_until_byte_limit = wal_to_fill(spare_bytes, parked.bytes + unsettled.bytes);
+
+        let wal_unread = log.end.distance_from(read_to);
+        let headroom = wal_until_event_limit.min(wal_until_byte_limit).checked_sub(wal_unread)?;
+        (headroom >= wal_until_pressure).then_some(headroom)
+    }
+
+    /// Counts a completed write, for the estimate of the headroom.
     pub(super) fn on_parked(&mut self, written: ParkedTotals) {
-        self.allowance = self.allowance.saturating_sub(total_cost(written));
         if let Some(PressurePeriod { parked, .. }) = &mut self.period {
             parked.events += written.events;
             parked.bytes += written.bytes;
@@ -271,7 +256,7 @@ impl WalPressure {
     /// restarts, or `log.max_outage` must pass.
     pub(super) fn try_abandon_lookahead(&mut self, log: RetainedLog) -> bool {
         let Some(now) = self.observed_at else { return false };
-        let is_due = self.fits_cap
+        let is_due = self.can_free_window
             && self.lookahead_abandoned_at.is_none_or(|(end, at)| {
                 log.end.distance_from(end) >= log.budget
                     || log.max_outage.is_some_and(|limit| now - at >= limit)
@@ -280,5 +265,45 @@ impl WalPressure {
             self.lookahead_abandoned_at = Some((log.end, now));
         }
         is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the headroom before the pressure begins. The relay has read `wal_read` bytes of WAL,
+    /// with 100 events of 1,000 bytes each.
+    fn headroom(wal_read: u64, budget: u64, room: ParkedTotals) -> Option<u64> {
+        let end = Position::new(wal_read, 0);
+        let demand = ParkingDemand {
+            confirmed: Position::new(0, 0),
+            unsettled: ParkedTotals { events: 100, bytes: 100_000 },
+            read_to: end,
+            room,
+            blocked_state: None,
+        };
+        let mut pressure = WalPressure::default();
+        pressure.update(RetainedLog { end, budget, max_outage: None }, Some(demand));
+        pressure.status.unwrap().parking_headroom
+    }
+
+    #[test]
+    fn the_headroom_ends_at_the_first_limit_even_if_the_wal_is_smaller_than_its_events() {
+        let room = ParkedTotals { events: 1100, bytes: 1 << 30 };
+        assert_eq!(headroom(50_000, 60_000, room), Some(500_000));
+        let room = ParkedTotals { events: 1100, bytes: 300_000 };
+        assert_eq!(headroom(50_000, 60_000, room), Some(100_000));
+    }
+
+    #[test]
+    fn there_is_no_headroom_if_the_backlog_outgrows_the_store_before_parking_begins() {
+        // The store has room for the events of 2,000,000 bytes of WAL.
+        let room = ParkedTotals { events: 1000, bytes: 1 << 30 };
+        assert_eq!(headroom(200_000, 1_900_000, room), Some(1_800_000));
+        assert_eq!(headroom(200_000, 2_100_000, room), None);
+
+        let too_small_already = ParkedTotals { events: 99, bytes: 1 << 30 };
+        assert_eq!(headroom(200_000, 100_000, too_small_already), None);
     }
 }

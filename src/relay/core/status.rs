@@ -262,12 +262,11 @@ impl StatusView<'_> {
         if write_failure.is_none() && pipeline.dispatch.sinks().all(SinkDispatcher::is_paused) {
             return false;
         }
-        // In a total outage, events are parked only under WAL pressure. `fits_cap` says that the
-        // parking allowance covers all events in memory, and that the store is not full.
+        // In a total outage, events are parked only under WAL pressure.
         let can_park = write_failure.is_none()
             && self.parker.has_store()
             && !queues.has_halting_events()
-            && (!self.parker.is_outage(self.cx) || pipeline.pressure.fits_cap);
+            && (!self.parker.is_outage(self.cx) || pipeline.pressure.can_free_window);
         !can_park && !pipeline.dispatch.sinks().any(SinkDispatcher::has_deliverable_events)
     }
 

@@ -31,10 +31,9 @@ const MAX_EVENTS_PER_SECOND: u64 = 150;
 const MIN_EVENTS_DELIVERED: usize = 500;
 /// The failover must happen while this many events of the backlog are still parked.
 const MIN_EVENTS_LEFT: usize = 1000;
-/// How much WAL to write besides the events. Parking writes WAL too, and during an outage the relay
-/// limits that to a tenth of all WAL that is written. The resulting 8 MiB are enough to park about
-/// 11,000 events, which is twice the backlog.
-const UNRELATED_WAL_MIB: usize = 80;
+/// How much WAL to write besides the events. This exceeds the WAL budget, whatever the
+/// size of the backlog.
+const UNRELATED_WAL_MIB: usize = 2;
 
 /// The events that the writer's burst has committed during the outage.
 struct Backlog {

@@ -3,8 +3,7 @@
 //! status must stop reporting an outage.
 //!
 //! During an outage, the relay starts to park events once its slot retains more WAL than the *WAL
-//! budget*, so that the slot can advance. Parking writes WAL itself, so it is limited to a tenth of
-//! the WAL written during the outage. At that limit, the budget's state is `capped`.
+//! budget*, so that the slot can advance. Once parking is full, the budget's state is `capped`.
 
 use pgoutbox::lsn::Lsn;
 use serde_json::{Value, json};
@@ -18,9 +17,9 @@ const MIB: u64 = 1 << 20;
 const WINDOW_EVENTS: usize = 200;
 /// The value of `parking.max_events`. During a catch-up, newly read events are parked behind the
 /// parked events of their key. The limit is low, so that most of the backlog stays in the WAL.
-const MAX_PARKED_EVENTS: usize = 1000;
+const MAX_PARKED_EVENTS: usize = 500;
 /// A number of events, counted from the start of the backlog. The slot can pass them only during
-/// the catch-up, because the outage parks about 400, and this is more than a window beyond those.
+/// the catch-up, because this is more than a window beyond those that the outage parks.
 const EVENTS_PAST_PARKED: usize = 900;
 const BACKLOG_TRANSACTIONS: usize = 40;
 const TRANSACTION_EVENTS: usize = 100;
@@ -41,7 +40,7 @@ fn rate_limited_settings(fixture: &OutageFixture) -> Settings {
     fixture.settings.clone().with("max_rate", 100).with("parking.max_events", MAX_PARKED_EVENTS)
 }
 
-/// Stops the sink, writes the backlog, and waits until parking is capped. Returns the WAL position
+/// Stops the sink, writes the backlog, and waits until parking is full. Returns the WAL position
 /// after the first [`EVENTS_PAST_PARKED`] events.
 async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -> Lsn {
     fixture.sink.stop().await;
@@ -50,22 +49,15 @@ async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -
         fixture.write(TRANSACTION_EVENTS as u64, 50, 0).await;
         transaction_ends.push(fixture.database.wal_end().await);
     }
-    // Add unrelated WAL, because the relay parks nothing until a tenth of the outage's WAL is
-    // enough for a whole window of events.
-    fixture.write(0, 1, 2 * MIB).await;
-    let has_reached_cap = |status: &Value| {
-        let parked_events = status["parked"]["events"].as_u64().unwrap_or(0);
-        status["wal_budget"]["state"] == "capped" && parked_events > 0
-    };
-    relay.wait_status("some events to be parked", has_reached_cap).await;
+    relay.wait_status("parking to be full", |it| it["wal_budget"]["state"] == "capped").await;
     let transactions_past_parked = EVENTS_PAST_PARKED / TRANSACTION_EVENTS;
     transaction_ends[transactions_past_parked - 1]
 }
 
-/// Stops the sink, and writes events with enough unrelated WAL for the relay to park all of them.
+/// Stops the sink, and writes events with enough unrelated WAL to exceed the budget.
 async fn park_events(fixture: &mut OutageFixture, events: u64) {
     fixture.sink.stop().await;
-    fixture.write(events, 5, 24 * MIB).await;
+    fixture.write(events, 5, 2 * MIB).await;
     wait_while_progressing("every event to be parked", async || {
         let parked = fixture.parked_count().await;
         if parked == events { Ok(()) } else { Err(parked) }

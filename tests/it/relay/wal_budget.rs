@@ -7,7 +7,7 @@
 //! | `idle` | There is no outage. |
 //! | `waiting` | The retained WAL is within the budget. |
 //! | `parking` | The budget was exceeded, and the relay parks events. |
-//! | `capped` | Parking is paused, because its own writes may amount to at most a tenth of the WAL written during the outage. |
+//! | `capped` | The budget was exceeded, but parking is full. |
 //! | `halted` | An event of a halting route cannot be parked. |
 
 use serde_json::{Value, json};
@@ -36,6 +36,21 @@ async fn wait_budget_state(relay: &mut Relay, state: &str) -> Value {
 
 async fn wait_all_confirmed(fixture: &OutageFixture) {
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
+}
+
+async fn wait_parked_count(fixture: &OutageFixture, events: u64) {
+    wait_while_progressing(&format!("{events} parked events"), async || {
+        let parked = fixture.parked_count().await;
+        if parked == events { Ok(()) } else { Err(parked) }
+    })
+    .await;
+}
+
+/// Commits `events` events in transactions of 100, without any unrelated WAL.
+async fn write_only_events(fixture: &OutageFixture, events: u64) {
+    for _ in 0..events / 100 {
+        fixture.write(100, 50, 0).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,25 +138,49 @@ async fn a_long_outage_on_neon_parks_events_within_the_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn capped_parking_resumes_after_unrelated_wal_is_written() {
+async fn the_slot_of_a_small_service_catches_up_although_its_wal_is_mostly_events() {
     let source = json!({"wal_budget": "1MiB", "window": {"events": 400}});
     let mut fixture = create_fixture(OutageSink::webhook().await, source).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
-    // Write 20 × 100 events and no unrelated WAL. Parking writes an event to the WAL again, so the
-    // cap of a tenth allows fewer than 200.
+    // These events fill the window within the budget, so the relay reads ahead to look for a
+    // destination that accepts events.
     fixture.sink.stop().await;
-    for _ in 0..20 {
-        fixture.write(100, 50, 0).await;
-    }
-    wait_budget_state(&mut relay, "capped").await;
-    // With a full window, the relay reads ahead to look for a destination that accepts events.
+    write_only_events(&fixture, 600).await;
     relay.wait_for_log(&["reading ahead"]).await;
-    assert!(fixture.parked_count().await < 200);
+    assert_eq!(fixture.parked_count().await, 0);
 
-    // Unrelated WAL raises the cap, so the relay stops reading ahead and parks the rest.
-    fixture.write(0, 1, 40 * MIB).await;
+    // Beyond the budget, it stops reading ahead, and parks the whole backlog.
+    write_only_events(&fixture, 2400).await;
+    wait_parked_count(&fixture, 3000).await;
     wait_all_confirmed(&fixture).await;
+    wait_budget_state(&mut relay, "parking").await;
+
+    fixture.sink.start().await;
+    fixture.verify().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parking_stops_at_its_limit_and_resumes_when_that_is_raised() {
+    let source = json!({"wal_budget": "1MiB", "window": {"events": 400}});
+    let mut fixture = create_fixture(OutageSink::webhook().await, source).await;
+    let settings = fixture.settings.clone().with("parking.max_events", 1000);
+    let mut relay = Relay::streaming(&settings).await;
+
+    fixture.sink.stop().await;
+    write_only_events(&fixture, 3000).await;
+    wait_budget_state(&mut relay, "capped").await;
+    // A write that keeps a key in order may exceed the limit, by at most the window.
+    let parked = fixture.parked_count().await;
+    assert!((1000..=1400).contains(&parked), "{parked} events are parked");
+    let status = Relay::command(&settings, "status", &[]);
+    let text = String::from_utf8_lossy(&status.stdout);
+    assert!(text.contains("but parking is full; the WAL grows"), "{status:?}");
+
+    relay.reload(&settings.with("parking.max_events", 4000));
+    wait_parked_count(&fixture, 3000).await;
+    wait_all_confirmed(&fixture).await;
+
     fixture.sink.start().await;
     fixture.verify().await;
 }

@@ -14,6 +14,8 @@ use crate::source::WAL_BUDGET;
 
 /// The events of an outage are spread evenly over this many ordering keys.
 const KEY_COUNT: u8 = 3;
+/// The value of `parking.max_events` under [`Setting::SmallStore`].
+const SMALL_STORE_EVENTS: usize = 3;
 /// The simulated time that passes in each round of an outage, so that the relay's timers expire.
 const ROUND_DURATION: Duration = Duration::from_secs(11);
 
@@ -71,45 +73,39 @@ impl Session<'_, '_> {
         Ok(true)
     }
 
-    /// Calls [`Self::run_outage`], and then writes unrelated WAL that exceeds the WAL budget. The
-    /// relay must then park the events and confirm them, unless its policy is to halt, its store is
-    /// too small, or a lookahead is probing the destinations behind a full window. A lookahead
-    /// discards the events that it reads, so this session cannot confirm them.
+    /// Calls [`Self::run_outage`], and then writes unrelated WAL that exceeds the WAL budget.
+    /// Unless its policy is to halt, the relay must then park events until the store is full,
+    /// and confirm them if they all fit.
     pub(super) fn run_long_outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked {
         if !self.run_outage(broker, events, is_down)? {
             return Ok(());
         }
 
-        // Parking writes WAL itself, so the relay allows it only a tenth of the WAL that was
-        // written during the outage.
-        //
-        // - The simulated `WAL_BUDGET` is so small that a tenth of it covers just one event. The
-        //   earlier events of its key must be parked with it to keep their order, so at most the
-        //   events of one key are parked.
-        // - After a hundred times as much WAL, the allowance covers all events.
-        let events_per_key = usize::from(events.div_ceil(KEY_COUNT));
-        for (wal_bytes, max_parked) in
-            [(WAL_BUDGET, events_per_key), (100 * WAL_BUDGET, usize::MAX)]
-        {
-            self.world.wal.write_unrelated(wal_bytes);
-            // Give the relay ample time to park as much as it may.
-            for _ in 0..20 {
-                self.wait(ROUND_DURATION)?;
-                self.apply(Action::Run)?;
-            }
-            ensure!(Outage, self.world.store.rows.len() <= max_parked, "parking exceeded its cap");
+        self.world.wal.write_unrelated(WAL_BUDGET);
+        // Give the relay ample time to park the events.
+        for _ in 0..20 {
+            self.wait(ROUND_DURATION)?;
+            self.apply(Action::Run)?;
         }
 
-        // `Refused("halt")` configures the routes with `refused: halt`, and `SmallStore` sets a low
-        // limit on parked events.
+        // `Refused("halt")` configures the routes with `refused: halt`.
+        let parked = self.world.store.rows.len();
         if self.world.has_setting(Setting::Refused("halt")) {
-            ensure!(Outage, self.world.store.rows.is_empty(), "events were parked behind a halt");
-        } else if self.core.is_running()
-            && !self.world.has_setting(Setting::SmallStore)
-            && !self.core.is_looking_ahead()
+            ensure!(Outage, parked == 0, "events were parked behind a halt");
+            return Ok(());
+        }
+        // The relay ends a session that looks ahead, because that session cannot confirm.
+        if !self.core.is_running() {
+            return Ok(());
+        }
+
+        let state = self.effects.status.as_ref().map(|status| status.state.name());
+        ensure!(Outage, state == Some("blocked"), "the state is {state:?} under WAL pressure");
+        if self.world.has_setting(Setting::SmallStore) && usize::from(events) >= SMALL_STORE_EVENTS
         {
-            let state = self.effects.status.as_ref().map(|status| status.state.name());
-            ensure!(Outage, state == Some("blocked"), "the state is {state:?} under WAL pressure");
+            // A write that keeps a key in order is made even if the store is full.
+            ensure!(Outage, parked >= SMALL_STORE_EVENTS, "only {parked} events are parked");
+        } else {
             self.world.coverage.record(Reached::SlotReleased);
             self.expect_confirmed()?;
         }

@@ -295,11 +295,11 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
 }
 
 /// Normally, a slot that keeps advancing gets no forecast. Once the parking table is full
-/// (`StoreUnavailable`), the slot will advance no further, so its remaining 50 MiB are expected to
+/// (`Capped`), the slot will advance no further, so its remaining 50 MiB are expected to
 /// fill.
 #[test]
 fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
-    let budget = BudgetStatus { state: BudgetState::StoreUnavailable, ..BudgetStatus::default() };
+    let budget = BudgetStatus { state: BudgetState::Capped, ..BudgetStatus::default() };
     let keep_slot_at_wal_end = |sample: &mut ServerSample| {
         sample.report.slot.as_mut().unwrap().restart_lsn = Some(sample.report.wal_position);
     };

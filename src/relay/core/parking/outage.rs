@@ -89,18 +89,17 @@ impl Parker {
         }
     }
 
-    /// How many bytes of events may be parked for unavailable destinations, with `u64::MAX` for no
-    /// limit.
+    /// Whether the events of unavailable destinations must stay in memory, as they do in a total
+    /// outage without WAL pressure.
     ///
-    /// There is no limit while an operator's request to skip events is pending. That request
+    /// Parking is not suspended while an operator's request to skip events is pending. That request
     /// searches the store, so the held events must be written there first.
-    pub(super) fn outage_allowance(&self, cx: &Context<'_>) -> u64 {
+    pub(super) fn is_parking_suspended(&self, cx: &Context<'_>) -> bool {
         let is_recovering =
             self.outage.grace_period_ends_at.is_some_and(|until| cx.now.instant < until);
-        let is_suspended = (self.outage.is_active || is_recovering || self.is_outage(cx))
+        (self.outage.is_active || is_recovering || self.is_outage(cx))
             && !self.outage.is_starved
-            && !self.has_skip_request();
-        // While parking is suspended, events are parked only under WAL pressure.
-        if is_suspended { cx.pipeline.pressure.allowance } else { u64::MAX }
+            && !self.has_skip_request()
+            && !cx.pipeline.pressure.allows_parking
     }
 }

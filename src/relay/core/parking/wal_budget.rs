@@ -44,7 +44,7 @@ impl Parker {
             pressure.update(log, demand);
         } else {
             // Without a budget, no event may be parked to release WAL.
-            pressure.clear_allowance();
+            pressure.disallow_parking();
         }
         cx.pipeline.pressure = pressure;
     }
@@ -89,11 +89,12 @@ impl Parker {
         let with_sinks =
             cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events).map(|it| &it.event);
         let events = self.queues.held_events().map(|it| &it.event).chain(with_sinks);
-        let lacks_store = !self.has_store() || self.queues.write_failure().is_some();
         // Parking cannot release the WAL behind a halting event, which stays unsettled regardless.
         let blocked_state = if self.queues.has_halting_events() {
             Some(BudgetState::Halted)
-        } else if lacks_store {
+        } else if self.has_store() && self.queues.store.is_full() {
+            Some(BudgetState::Capped)
+        } else if !self.has_store() || self.queues.write_failure().is_some() {
             Some(BudgetState::StoreUnavailable)
         } else {
             None

@@ -7,9 +7,8 @@
 //!   the store is full.
 //! - A queue is *halted* if it has a halting event. Its events may get copies, which do not settle
 //!   them.
-//! - The *allowance* is the parking allowance, which applies to the events of unavailable
-//!   destinations. It keeps an outage from moving the whole backlog into the store. `u64::MAX`
-//!   means that no such limit applies at present.
+//! - While parking is *suspended*, the events of unavailable destinations stay in memory, unless
+//!   their write is required. That keeps a short outage from moving its backlog into the store.
 
 use std::time::Duration;
 
@@ -20,7 +19,6 @@ use super::{BlockedKey, Cause, HeldEvent, HeldEvents, KeyState, QueueId, Queues}
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
-use crate::relay::core::pressure::parking_cost;
 use crate::relay::parked::{ParkedState, ParkedTotals};
 
 /// Most failures end within this time, so an event is held for this long before it is written.
@@ -121,20 +119,17 @@ struct PlannedWrite {
     first_number: u64,
     id: QueueId,
     mode: WriteMode,
-    /// The events count against the allowance for unavailable destinations.
-    uses_allowance: bool,
     /// The events must fit within the [`CatchUpLimit`].
     is_catch_up_write: bool,
 }
 
 impl Queues {
     /// Starts a write, and returns its events, each with its queue and the state that it will have
-    /// in the store. The events of unavailable destinations may cost `allowance` bytes, unless
-    /// their write is required.
+    /// in the store. `is_suspended` says that parking is suspended.
     pub fn begin_write(
         &mut self,
         flush: Flush,
-        mut allowance: u64,
+        is_suspended: bool,
         now: Instant,
     ) -> Vec<(QueueId, &HeldEvent, ParkedState)> {
         let usage = ParkedTotals { events: self.store.total_events(), bytes: self.store.bytes };
@@ -151,15 +146,11 @@ impl Queues {
             let is_overdue =
                 now - first.waiting_since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
-            let uses_allowance = required.is_none()
-                && !held.is_halted()
-                && allowance < u64::MAX
-                && self.awaits_recovery(*id);
             let is_catch_up_write = required.is_none()
                 && matches!(flush, Flush::Overdue | Flush::All)
                 && first.state == ParkedState::Parked
                 && self.only_awaits_catch_up(*id);
-            let is_withheld = (uses_allowance && allowance == 0)
+            let is_withheld = (is_suspended && self.awaits_recovery(*id))
                 || self.stays_in_memory_for_schema_refresh(*id, held, now);
             // The delay leaves time for a retry, which a paused sink does not get.
             let is_due = is_overdue || self.is_paused(id.sink);
@@ -168,13 +159,7 @@ impl Queues {
                 None if self.store.is_full() => return None,
                 None => self.optional_write(held, flush, is_due, is_withheld)?,
             };
-            Some(PlannedWrite {
-                first_number: first.number,
-                id: *id,
-                mode,
-                uses_allowance,
-                is_catch_up_write,
-            })
+            Some(PlannedWrite { first_number: first.number, id: *id, mode, is_catch_up_write })
         };
         let mut planned: Vec<_> = self.writable(now).filter_map(plan).collect();
         planned.sort_unstable_by_key(|write| (write.first_number, write.id));
@@ -183,7 +168,7 @@ impl Queues {
         let limit = self.store.write_limit();
         let mut events = 0;
         let mut bytes = 0;
-        for PlannedWrite { id, mode, uses_allowance, is_catch_up_write, .. } in planned {
+        for PlannedWrite { id, mode, is_catch_up_write, .. } in planned {
             let Some(held) = self.held.get_mut(&id) else { continue };
             let mut count = held.events.len();
             if let WriteMode::ParkHalted(leading_events) = mode {
@@ -204,14 +189,6 @@ impl Queues {
                     // unknown size is waiting.
                     self.catch_up.on_limit_reached();
                     break;
-                }
-                // An event that exceeds the allowance is not written, but still uses it up, so that
-                // smaller, later events cannot starve that event.
-                if uses_allowance {
-                    allowance = allowance.saturating_sub(parking_cost(&event.event));
-                    if allowance == 0 {
-                        break;
-                    }
                 }
                 events += 1;
                 bytes += size;
@@ -278,7 +255,7 @@ impl Queues {
     /// Returns how to write this queue if `flush` selects it, so that the position can advance or
     /// an operator can see its events. `is_overdue` says that its first event has waited for
     /// [`PARKING_DELAY`], or that its sink is paused. `is_withheld` keeps the events in memory,
-    /// because the allowance is used up or they wait for a schema refresh.
+    /// because parking is suspended or they wait for a schema refresh.
     fn optional_write(
         &self,
         held: &HeldEvents,
@@ -376,14 +353,10 @@ impl Queues {
     }
 
     /// Whether [`Flush::ForStop`] would write more.
-    pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
-        // An event that exceeds the allowance uses it up, so one such event can keep all queues
-        // of unavailable destinations in memory.
-        let exceeds_allowance = allowance < u64::MAX
-            && self.held_events().any(|held| parking_cost(&held.event) >= allowance);
+    pub fn has_unwritten(&self, is_suspended: bool, now: Instant) -> bool {
         let stays_in_memory = |(id, held): (&QueueId, &HeldEvents)| {
             held.is_halted()
-                || (exceeds_allowance && self.awaits_recovery(*id))
+                || (is_suspended && self.awaits_recovery(*id))
                 || self.stays_in_memory_for_schema_refresh(*id, held, now)
         };
         let store_accepts_events = self.store.failure.is_none() && !self.store.is_full();
@@ -416,7 +389,7 @@ impl Queues {
             && !self.deferred.contains(&id)
     }
 
-    /// Whether a key waits for an unavailable or paused destination, so that the allowance applies
+    /// Whether a key waits for an unavailable or paused destination, so that a suspension applies
     /// to it. Dead letters are exempt, because they would hold back the confirmed position if
     /// they had to stay in memory.
     fn awaits_recovery(&self, id: QueueId) -> bool {

@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::primitives::unit::{show_bytes, show_seconds};
 
+const CATCH_UP_CONDITION: &str = "the slot catches up only if they all fit into parking";
+const LOST_SLOT_OUTLOOK: &str = "the WAL grows, and if the slot is lost, the events can be \
+                                 recovered as long as their rows stay in the outbox table";
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct BudgetStatus {
@@ -23,7 +27,7 @@ pub struct BudgetStatus {
     /// An estimate of how many more bytes of WAL the database can write before the parking table
     /// is full. It assumes that all events are parked, and keep their current fraction of the WAL:
     /// at 10%, room for 1 GB of events lasts for 10 GB of WAL. It is `None` unless parking can
-    /// let the slot advance.
+    /// let the slot catch up.
     #[serde(skip)]
     pub parking_headroom: Option<u64>,
 }
@@ -35,10 +39,9 @@ pub enum BudgetState {
     Waiting,
     /// The budget is exceeded, and waiting events are being parked.
     Parking,
-    /// The budget is exceeded, but parking has reached its cap. Parking adds to the WAL itself, so
-    /// it may write only a tenth of all WAL written.
+    /// The budget is exceeded, but parking has reached `parking.max_events` or `parking.max_bytes`.
     Capped,
-    /// The budget is exceeded, but the parking table is full, unwritable or missing.
+    /// The budget is exceeded, but the parking table is unwritable or missing.
     StoreUnavailable,
     /// The budget is exceeded, but parking cannot help. A halted event, which must not be parked,
     /// holds back the confirmed position.
@@ -67,14 +70,17 @@ impl fmt::Display for BudgetStatus {
             BudgetState::Idle | BudgetState::Waiting => {
                 return write!(
                     f,
-                    "waiting events are parked once the lag exceeds {budget} (`wal_budget`){time_limit}"
+                    "waiting events are parked once the lag exceeds {budget} (`wal_budget`){time_limit}; \
+                     {CATCH_UP_CONDITION}"
                 );
             }
-            BudgetState::Parking => "so waiting events are parked to release the slot",
-            BudgetState::Capped => "but parking is capped at a tenth of the WAL written",
-            BudgetState::StoreUnavailable => "but `pgoutbox.parked` is full or unwritable",
+            BudgetState::Parking => "so waiting events are parked",
+            BudgetState::Capped => "but parking is full",
+            BudgetState::StoreUnavailable => "but `pgoutbox.parked` is missing or unwritable",
             BudgetState::Halted => "but an event with `refused: halt` holds the slot",
         };
-        write!(f, "the lag exceeded {budget} (`wal_budget`){time_limit}, {effect}")
+        let outlook =
+            if self.state == BudgetState::Parking { CATCH_UP_CONDITION } else { LOST_SLOT_OUTLOOK };
+        write!(f, "the lag exceeded {budget} (`wal_budget`){time_limit}, {effect}; {outlook}")
     }
 }
