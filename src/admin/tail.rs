@@ -113,8 +113,11 @@ async fn stream_from_temporary_slot(
     })?;
     let window = Window::new(subscription.source.limits.window_bytes);
     let resume_position = None;
-    let (wal, changes) =
+    let (mut wal, changes) =
         Wal::start(subscription, resume_position, window, Arc::new(metrics)).await?;
+    // While the output is blocked, only the guard notices a walsender that cannot exit.
+    let stored_state = None;
+    wal.start_guard(session, stored_state);
     // A relay holds back the tables whose rows it could not compare with its parked events. `tail`
     // parks nothing, so it has no such tables.
     let held_back_tables = UncomparedTables::default();

@@ -81,6 +81,11 @@ impl Socket {
         self.stream.shutdown(std::net::Shutdown::Both)
     }
 
+    /// Makes the closing of the socket send a TCP reset, instead of an orderly end of the stream.
+    pub(super) fn reset_on_close(&self) -> io::Result<()> {
+        self.stream.set_linger(Some(Duration::ZERO))
+    }
+
     /// Makes a read fail with `WouldBlock` or `TimedOut` if no data arrives within `timeout`.
     pub(super) fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
         // The kernel counts whole microseconds, and treats zero as no timeout.

@@ -223,6 +223,13 @@ impl Stream {
         self.reservation = WindowReservation::default();
     }
 
+    /// Makes dropping the stream reset the connection. A walsender that is blocked in a write
+    /// notices a reset at once, but an orderly close only when its kernel next retransmits.
+    pub fn reset_on_drop(&self) {
+        // Without the option, the connection is still closed.
+        drop(self.transport.socket.reset_on_close());
+    }
+
     fn write(&mut self, out: &[u8]) -> Result<(), Failure> {
         let written = self.transport.write_all(out).and_then(|()| self.transport.flush());
         written.map_err(|error| connection_failure("send a status update", error))

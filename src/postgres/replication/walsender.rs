@@ -1,8 +1,8 @@
 //! Inspects the relay's walsender, and the settings that affect it, through an ordinary SQL
 //! session.
 //!
-//! It finds out whether the walsender is busy decoding, and whether the server would treat the
-//! relay as a synchronous standby.
+//! It finds out what the walsender is doing, and whether the server would treat the relay as a
+//! synchronous standby.
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -21,13 +21,49 @@ pub const IS_BUSY_SQL: &str = "(activity.state = 'active' AND coalesce(activity.
 /// after concurrent DDL, or they leak memory.
 const FIRST_STREAMING_SAFE_VERSIONS: [i32; 3] = [150_014, 160_010, 170_006];
 
+/// What a walsender is doing, according to its wait event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WalsenderActivity {
+    /// It is decoding, and may not answer its client meanwhile.
+    Busy,
+    /// It waits for WAL, a standby or room in its socket, and answers its client meanwhile.
+    Waiting,
+    /// It cannot exit or release its slot until its last error fits into its socket.
+    Exiting,
+}
+
+impl WalsenderActivity {
+    /// Returns an SQL expression for the text that [`Self::parse`] reads. It is NULL if the process
+    /// has ended, or if the role may not see its state.
+    ///
+    /// A walsender sends its stream without blocking, and waits for room in `WalSenderWriteData`.
+    /// Only a message such as an error is sent by a blocking write, which shows as `ClientWrite`.
+    fn sql(pid: i32) -> String {
+        format!(
+            "(SELECT CASE WHEN activity.wait_event = 'ClientWrite' THEN 'exiting'
+                          WHEN activity.wait_event_type IN ('Client', 'Activity') THEN 'waiting'
+                          WHEN {IS_BUSY_SQL} THEN 'busy' END
+              FROM pg_stat_get_activity({pid}) AS activity)"
+        )
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        match text {
+            "busy" => Some(Self::Busy),
+            "waiting" => Some(Self::Waiting),
+            "exiting" => Some(Self::Exiting),
+            _ => None,
+        }
+    }
+}
+
 /// One sample of the walsender's state and of the server's WAL.
 #[derive(Clone, Copy, Debug)]
 pub struct WalsenderSample {
     /// Whether `synchronous_standby_names` matches the relay's application name.
     pub is_synchronous: bool,
-    /// Whether the walsender is decoding. It is `false` if no process ID was given.
-    pub is_busy: bool,
+    /// This is `None` if no process ID was given, or if the server does not show the activity.
+    pub activity: Option<WalsenderActivity>,
     pub wal_end: Lsn,
     /// `max_slot_wal_keep_size` in bytes, or `None` if it is unlimited.
     pub slot_limit: Option<u64>,
@@ -37,28 +73,24 @@ pub struct WalsenderSample {
 }
 
 impl WalsenderSample {
-    /// Takes a sample. It checks whether the walsender is busy only if its `pid` is given, because
-    /// the server copies the state of every backend to answer that.
+    /// Takes a sample. It reads the walsender's activity only if its `pid` is given, because the
+    /// server copies the state of every backend to answer that.
     pub async fn read(
         session: &SqlSession,
         application_name: &str,
         pid: Option<i32>,
     ) -> Result<Self, Failure> {
-        let is_busy = pid.map(|pid| {
-            format!(
-                "EXISTS (SELECT FROM pg_stat_get_activity({pid}) AS activity WHERE {IS_BUSY_SQL})"
-            )
-        });
+        let activity = pid.map(WalsenderActivity::sql);
         let sql = format!(
             "SELECT current_setting('synchronous_standby_names'), {}, (pg_current_wal_lsn() - '0/0')::bigint,
                     pg_size_bytes(current_setting('max_slot_wal_keep_size')),
                     current_setting('neon.logical_replication_max_snap_files', true)",
-            is_busy.as_deref().unwrap_or("false")
+            activity.as_deref().unwrap_or("NULL::text")
         );
         let row = session.query_one("checking the walsender", &sql, &[]).await?;
         Ok(Self {
             is_synchronous: matching_standby_name(row.get(0), application_name).is_some(),
-            is_busy: row.get(1),
+            activity: row.get::<_, Option<&str>>(1).and_then(WalsenderActivity::parse),
             wal_end: Lsn::new(row.get::<_, i64>(2).cast_unsigned()),
             // The value -1, which means unlimited, fails the conversion and becomes `None`.
             slot_limit: row.get::<_, i64>(3).try_into().ok(),

@@ -6,6 +6,7 @@
 //! | `draining` | The events that are in flight when a pause begins |
 //! | `full_window` | The replication connection while the relay does not read it |
 //! | `lifetime` | What a pause survives, and what ends it |
+//! | `stuck_connection` | A terminated or silent walsender behind a full window |
 //! | `waiting_events` | Where the paused events wait, and how other operations treat them |
 //!
 //! Invoices go to the sink `billing`, and orders to `shipping`.
@@ -13,6 +14,7 @@
 mod draining;
 mod full_window;
 mod lifetime;
+mod stuck_connection;
 mod waiting_events;
 
 use std::collections::HashSet;

@@ -10,12 +10,18 @@
 //! start that work again. The timeout therefore restarts whenever an SQL query shows that the
 //! walsender is busy. Such a query is not always conclusive, so the timeout also doubles with each
 //! session that times out at the same position.
+//!
+//! While the reader does not read, its kernel may drop segments. The server retransmits them with
+//! exponential backoff, which reading again does not shorten, so the stream can stay silent for two
+//! minutes. A much shorter timeout therefore applies during a [`Resumption`], provided that a query
+//! shows a walsender that could have replied.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage::{self, Fault};
 
 /// The least time between two reports.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,6 +31,10 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The reader waits at least this long for a reply, however short `wal_sender_timeout` is.
 const MIN_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time between two reports while the connection is silent after a long pause.
+const MAX_INTERVAL_AFTER_PAUSE: Duration = Duration::from_secs(1);
+/// How long to wait for the first reply after a long pause.
+const REPLY_TIMEOUT_AFTER_PAUSE: Duration = Duration::from_secs(4);
 const MAX_TIMEOUT_DOUBLINGS: u32 = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +71,21 @@ impl TimeoutHistory {
     }
 }
 
+/// How far the connection has proved that it works after a long pause in reading.
+///
+/// ```text
+/// Complete ── long pause ──▶ Buffered ── empty socket ──▶ Silent ── data ──▶ Complete
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Resumption {
+    /// There was no long pause, or new data has arrived since.
+    Complete,
+    /// What is read may have arrived during the pause, and so proves nothing.
+    Buffered,
+    /// The socket has been emptied, and nothing has arrived since.
+    Silent,
+}
+
 /// The timers for the reports and replies of one replication connection.
 #[derive(Debug)]
 pub(super) struct Feedback {
@@ -72,6 +97,9 @@ pub(super) struct Feedback {
     reply_requested_at: Option<Instant>,
     /// When the last message from the server was read.
     last_received_at: Instant,
+    /// When a query last showed that the walsender was not decoding.
+    walsender_waiting_at: Option<Instant>,
+    resumption: Resumption,
 }
 
 impl Feedback {
@@ -86,6 +114,8 @@ impl Feedback {
             last_report_at: now,
             reply_requested_at: None,
             last_received_at: now,
+            walsender_waiting_at: None,
+            resumption: Resumption::Complete,
         }
     }
 
@@ -93,11 +123,28 @@ impl Feedback {
     pub(super) fn on_received(&mut self, now: Instant) {
         self.last_received_at = now;
         self.reply_requested_at = None;
+        if self.resumption == Resumption::Silent {
+            self.resumption = Resumption::Complete;
+        }
+    }
+
+    /// Records a read that found no data.
+    pub(super) fn on_socket_empty(&mut self) {
+        if self.resumption == Resumption::Buffered {
+            self.resumption = Resumption::Silent;
+        }
     }
 
     /// Stops waiting for the reply, which cannot arrive while the reader does not read its socket.
     pub(super) fn on_reading_paused(&mut self) {
         self.reply_requested_at = None;
+    }
+
+    /// Records that reading has been paused for so long that the server may be backing off.
+    pub(super) fn on_long_pause(&mut self) {
+        if !sabotage::active(Fault::TolerateSilenceAfterPause) {
+            self.resumption = Resumption::Buffered;
+        }
     }
 
     pub(super) fn awaits_reply(&self) -> bool {
@@ -109,6 +156,11 @@ impl Feedback {
         self.reply_requested_at = self.reply_requested_at.map(|requested_at| requested_at.max(at));
     }
 
+    /// Records that a query at `at` showed a walsender that was free to reply.
+    pub(super) fn on_walsender_waiting(&mut self, at: Instant) {
+        self.walsender_waiting_at = Some(at);
+    }
+
     /// Whether the outstanding reply is overdue, for a stream that has reached `position`.
     /// `earlier` counts the timeouts of the preceding sessions, which extend this one's.
     pub(super) fn has_timed_out(
@@ -118,17 +170,27 @@ impl Feedback {
         now: Instant,
     ) -> bool {
         let Some(requested_at) = self.reply_requested_at else { return false };
+        let could_have_replied = self.walsender_waiting_at.is_some_and(|at| at > requested_at);
+        let timeout = if self.resumption == Resumption::Silent && could_have_replied {
+            REPLY_TIMEOUT_AFTER_PAUSE
+        } else {
+            self.reply_timeout
+        };
         let backoff_factor: u32 = 1 << earlier.doublings_at(position);
-        now >= requested_at + self.reply_timeout * backoff_factor
+        now >= requested_at + timeout * backoff_factor
     }
 
     /// Returns the report that is due, if any. `has_update` says that the position has advanced or
     /// the server wants a report.
     pub(super) fn due(&self, has_update: bool, now: Instant) -> DueFeedback {
+        let interval = match self.resumption {
+            Resumption::Silent => self.interval.min(MAX_INTERVAL_AFTER_PAUSE),
+            Resumption::Complete | Resumption::Buffered => self.interval,
+        };
         let since_report = now.duration_since(self.last_report_at);
-        if since_report >= self.interval {
+        if since_report >= interval {
             // A recent message already shows that the server is alive.
-            let request_reply = now.duration_since(self.last_received_at) >= self.interval / 2;
+            let request_reply = now.duration_since(self.last_received_at) >= interval / 2;
             return DueFeedback::Report { request_reply };
         }
         if has_update && since_report >= MIN_INTERVAL {
@@ -232,5 +294,97 @@ mod tests {
         feedback.on_report_sent(REPLY_REQUESTED, now);
         feedback.on_reading_paused();
         assert!(!is_timed_out(&feedback, now + 100 * SECOND));
+    }
+
+    /// Returns the timers of a connection whose buffered data was read at `now`, after a long
+    /// pause.
+    fn resumed(now: Instant) -> Feedback {
+        let mut feedback = Feedback::new(60 * SECOND, now);
+        feedback.on_long_pause();
+        feedback.on_received(now);
+        feedback
+    }
+
+    /// Requests a reply at `now`, and records that the walsender was waiting a second later.
+    fn request_reply_in_vain(feedback: &mut Feedback, now: Instant) {
+        feedback.on_report_sent(REPLY_REQUESTED, now);
+        feedback.on_walsender_waiting(now + SECOND);
+    }
+
+    /// Returns how many seconds after `now` the connection times out.
+    fn timeout_seconds(feedback: &Feedback, now: Instant) -> Option<u32> {
+        (0..1000).find(|seconds| is_timed_out(feedback, now + *seconds * SECOND))
+    }
+
+    #[test]
+    fn an_empty_socket_after_a_long_pause_requests_a_reply_within_a_second() {
+        let now = Instant::now();
+        let mut feedback = resumed(now);
+        assert_eq!(feedback.due(NO_UPDATE, now + SECOND), DueFeedback::Nothing);
+        feedback.on_socket_empty();
+        assert_eq!(
+            feedback.due(NO_UPDATE, now + SECOND),
+            DueFeedback::Report { request_reply: true }
+        );
+    }
+
+    #[test]
+    fn silence_after_a_long_pause_times_out_soon() {
+        let now = Instant::now();
+        let mut feedback = resumed(now);
+        feedback.on_socket_empty();
+        request_reply_in_vain(&mut feedback, now);
+        assert_eq!(timeout_seconds(&feedback, now), Some(4));
+    }
+
+    #[test]
+    fn buffered_data_is_not_taken_for_the_reply_after_a_long_pause() {
+        let now = Instant::now();
+        let mut feedback = resumed(now);
+        feedback.on_report_sent(REPLY_REQUESTED, now);
+        feedback.on_received(now);
+        feedback.on_socket_empty();
+        request_reply_in_vain(&mut feedback, now);
+        assert_eq!(timeout_seconds(&feedback, now), Some(4));
+    }
+
+    #[test]
+    fn new_data_after_a_long_pause_restores_the_usual_timeout() {
+        let now = Instant::now();
+        let mut feedback = resumed(now);
+        feedback.on_socket_empty();
+        feedback.on_received(now);
+        feedback.on_socket_empty();
+        request_reply_in_vain(&mut feedback, now);
+        assert_eq!(timeout_seconds(&feedback, now), Some(60));
+    }
+
+    #[test]
+    fn the_short_timeout_needs_a_walsender_that_could_have_replied() {
+        let now = Instant::now();
+        let mut feedback = resumed(now);
+        feedback.on_walsender_waiting(now);
+        feedback.on_socket_empty();
+        feedback.on_report_sent(REPLY_REQUESTED, now + SECOND);
+        // The only observation is older than the request.
+        assert_eq!(timeout_seconds(&feedback, now), Some(61));
+
+        feedback.on_walsender_waiting(now + 2 * SECOND);
+        feedback.on_walsender_busy(now + 3 * SECOND);
+        assert_eq!(timeout_seconds(&feedback, now), Some(63));
+        feedback.on_walsender_waiting(now + 4 * SECOND);
+        assert_eq!(timeout_seconds(&feedback, now), Some(7));
+    }
+
+    #[test]
+    fn the_short_timeout_doubles_at_the_same_position() {
+        let now = Instant::now();
+        let stuck = Lsn::new(8);
+        let mut feedback = resumed(now);
+        feedback.on_socket_empty();
+        request_reply_in_vain(&mut feedback, now);
+        let once = TimeoutHistory::default().after_session(stuck, TIMED_OUT);
+        let has_timed_out = |seconds| feedback.has_timed_out(once, stuck, now + seconds * SECOND);
+        assert_eq!([7, 8].map(has_timed_out), [false, true]);
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 
 use super::Subscription;
-use super::link::Link;
+use super::link::{Link, WalsenderObservation};
 use super::queries::Queries;
 use crate::outbox::Position;
 use crate::postgres::client::{CANNOT_CONNECT_NOW, Limits, SqlSession, renew_after};
@@ -209,8 +209,7 @@ impl Guard {
     ///
     /// - whether `synchronous_standby_names` matches the relay, which must then disconnect;
     /// - where the WAL ends, to compare the slot's lag with the WAL budget;
-    /// - whether a walsender that has not answered the reader is busy decoding, which extends the
-    ///   reader's timeout.
+    /// - what the walsender is doing, if the reader has asked.
     async fn check(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.effects.query.is_none() {
             return Ok(());
@@ -218,14 +217,14 @@ impl Guard {
         let link = Arc::clone(&self.link);
         let subscription = Arc::clone(&self.subscription);
         let probe = async {
-            // This is the walsender's process ID while it owes the reader a reply, and otherwise
-            // `None`.
-            let pid = *link.silent_walsender.lock();
-            let now = Instant::now();
+            let pid = link.walsender_to_observe.lock().take();
+            let at = Instant::now();
             let probe = WalsenderSample::read(session, &subscription.application_name, pid).await?;
             link.is_synchronous.store(probe.is_synchronous, Ordering::Relaxed);
             *link.retained_wal.lock() = subscription.budget.retained_wal(probe);
-            *link.walsender_busy_at.lock() = probe.is_busy.then_some(now);
+            if let (Some(pid), Some(activity)) = (pid, probe.activity) {
+                *link.observation.lock() = Some(WalsenderObservation { pid, activity, at });
+            }
             Ok(())
         };
         try_join(probe, Box::pin(self.run_queries(session))).await.map(drop)

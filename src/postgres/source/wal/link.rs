@@ -9,6 +9,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::contact::ServerContact;
+use crate::postgres::replication::walsender::WalsenderActivity;
 use crate::postgres::source::progress::{Permit, StreamReport, StreamState, Urgency};
 use crate::postgres::store::receipts::DiscardedReceipts;
 use crate::primitives::clock::Now;
@@ -32,9 +33,9 @@ pub(super) struct Link {
     /// If the stream ended at a row that the server cannot send, such as one above 1 GB, this is
     /// the row's commit LSN.
     pub(super) unsendable_commit: OnceLock<Lsn>,
-    /// The walsender's process ID while the reader waits for its reply to a status update, and
-    /// otherwise `None`.
-    pub(super) silent_walsender: Mutex<Option<i32>>,
+    /// The process ID of the walsender that the guard's next check should observe. The guard takes
+    /// it, so each request is served once.
+    pub(super) walsender_to_observe: Mutex<Option<i32>>,
     /// Whether the reader timed out waiting for a reply.
     pub(super) has_timed_out: AtomicBool,
 
@@ -43,9 +44,8 @@ pub(super) struct Link {
     /// The end of the WAL, and the [WAL budget](crate::relay::core). This is `None` if there is no
     /// budget, or if the guard has not queried the WAL's end yet.
     pub(super) retained_wal: Mutex<Option<RetainedLog>>,
-    /// The time of the guard's latest query, if it showed that `silent_walsender` was busy
-    /// decoding. This extends the reader's timeout.
-    pub(super) walsender_busy_at: Mutex<Option<Instant>>,
+    /// The answer to `walsender_to_observe`, until the reader takes it.
+    pub(super) observation: Mutex<Option<WalsenderObservation>>,
     /// Whether `synchronous_standby_names` matches the relay. The reader then disconnects, because
     /// the server would treat a commit that the relay has confirmed as safely replicated.
     pub(super) is_synchronous: AtomicBool,
@@ -61,6 +61,15 @@ pub(super) struct Link {
     /// so that the next process can learn of the loss from the slot. The guard sets this field
     /// when it starts, if the session stores state.
     pub(super) discarded_receipts: OnceLock<DiscardedReceipts>,
+}
+
+/// What a walsender was doing when the guard looked.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WalsenderObservation {
+    pub(super) pid: i32,
+    pub(super) activity: WalsenderActivity,
+    /// When the query was sent.
+    pub(super) at: Instant,
 }
 
 impl Link {

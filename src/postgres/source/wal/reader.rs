@@ -40,7 +40,7 @@ use super::link::Link;
 use super::relation::Relations;
 use super::{ReaderStop, Subscription};
 use crate::outbox::{LogicalMessages, Position, Transaction};
-use crate::postgres::client::{INTERNAL_ERROR_CLASS, is_persistent};
+use crate::postgres::client::{CANNOT_CONNECT_NOW, INTERNAL_ERROR_CLASS, is_persistent};
 use crate::postgres::replication::pgoutput::{Message, Streamed};
 use crate::postgres::replication::{FillOutcome, Frame, Identity, PacingMode, Stream, publication};
 use crate::postgres::source::progress::{Permit, Protocol, StreamState};
@@ -55,6 +55,10 @@ use crate::relay::source::{Batch, Change};
 const TICK: Duration = Duration::from_millis(100);
 /// How long the server may take to answer the end of the stream.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the reader stays connected to a server that is shutting down, unless it is stopped
+/// sooner. That server waits until everything is confirmed, which a blocked consumer of the changes
+/// never does.
+const MAX_SHUTDOWN_DELAY: Duration = Duration::from_secs(4);
 /// The walsender counts as behind if it sends a transaction more than this long after its commit.
 const BACKLOG_THRESHOLD_MICROS: i64 = 50_000;
 /// Once this many changes are buffered, they are sent to the relay without waiting for their
@@ -241,7 +245,10 @@ impl Reader {
                     self.read_frames()?;
                     is_awaiting_commit = self.should_await_commit();
                 }
-                FillOutcome::TimedOut => {}
+                FillOutcome::TimedOut => {
+                    self.paused_since = None;
+                    self.feedback.on_socket_empty();
+                }
                 FillOutcome::WindowFull(bytes) => {
                     self.on_reading_paused()?;
                     let window = self.window.clone();
@@ -265,6 +272,10 @@ impl Reader {
             return Err(Failure::transient(
                 "disconnected because `synchronous_standby_names` matches the relay",
             ));
+        }
+        let shutting_down_since = *link.shutting_down_since.borrow();
+        if shutting_down_since.is_some_and(|since| since.elapsed() >= MAX_SHUTDOWN_DELAY) {
+            return Err(Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW));
         }
 
         // A closed channel means that the source was dropped without a stop request.

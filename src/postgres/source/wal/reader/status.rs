@@ -5,6 +5,11 @@
 //! because the server's operating system answers with a TCP reset. The reader uses that test
 //! whenever it has not been reading.
 //!
+//! A terminated walsender does not even close the connection until its last error fits into the
+//! socket. It keeps its slot meanwhile, and a checkpoint that invalidates the slot waits for it. A
+//! reader that is not reading therefore has the guard observe the walsender, and disconnects if
+//! that is exiting.
+//!
 //! The *flushed* position is the last one that the reader has sent in an update.
 
 use std::sync::atomic::Ordering;
@@ -17,10 +22,12 @@ use super::super::feedback::DueFeedback;
 use super::Reader;
 use crate::postgres::client::CANNOT_CONNECT_NOW;
 use crate::postgres::replication::slot;
+use crate::postgres::replication::walsender::WalsenderActivity;
 use crate::postgres::source::progress::Urgency;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage::{self, Fault};
 
 /// How often the connection is tested while reading is paused. A shorter pause has no test, because
 /// finding the connection closed ends the session, and discards the data that is still unread in
@@ -39,6 +46,9 @@ impl Reader {
         if since.elapsed() < CONNECTION_TEST_INTERVAL {
             return Ok(());
         }
+        self.feedback.on_long_pause();
+        self.request_observation();
+
         self.require_open()?;
         // If the connection is closed, this write provokes the reset that the next test finds.
         self.paused_since = Some(Instant::now());
@@ -90,37 +100,57 @@ impl Reader {
         Ok(())
     }
 
-    /// Sends a status update if one is due. Fails if the slot may be lost, or if the server's reply
-    /// is overdue.
+    /// Asks the guard to observe the walsender in its next check.
+    fn request_observation(&self) {
+        *self.channels.link.walsender_to_observe.lock() = Some(self.server.walsender_pid);
+    }
+
+    /// Acts on the guard's observation of the walsender, if there is a new one. Fails if the
+    /// walsender cannot exit because the reader does not read.
+    fn apply_observation(&mut self) -> Result<(), Failure> {
+        let observation = self.channels.link.observation.lock().take();
+        // After a reconnect, the observation may be of the previous walsender.
+        let Some(observation) = observation.filter(|it| it.pid == self.server.walsender_pid) else {
+            return Ok(());
+        };
+        match observation.activity {
+            WalsenderActivity::Busy => self.feedback.on_walsender_busy(observation.at),
+            WalsenderActivity::Exiting if sabotage::active(Fault::IgnoreExitingWalsender) => {}
+            WalsenderActivity::Exiting if self.paused_since.is_some() => {
+                self.stream.reset_on_drop();
+                return Err(Failure::transient("the server is ending the replication connection"));
+            }
+            // A reader that reads makes room for the last error, and then reports that.
+            WalsenderActivity::Waiting | WalsenderActivity::Exiting => {
+                self.feedback.on_walsender_waiting(observation.at);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a status update if one is due. Fails if the slot may be lost, if the walsender is
+    /// stuck, or if the server's reply is overdue.
     pub(super) fn send_status_if_due(&mut self) -> Result<(), Failure> {
         self.check_ownership()?;
+        self.apply_observation()?;
         let has_update =
             self.is_status_requested || self.position_to_report() > self.progress.flushed();
         let now = Instant::now();
-        let link = &self.channels.link;
 
-        // A walsender that is busy decoding cannot reply, so restart the timeout if the guard has
-        // seen it at work.
-        if self.feedback.awaits_reply()
-            && let Some(at) = *link.walsender_busy_at.lock()
-        {
-            self.feedback.on_walsender_busy(at);
-        }
         // The timeout is longer if earlier sessions, which `subscription.timeouts` counts, timed
         // out at the same position.
         if self.feedback.has_timed_out(self.subscription.timeouts, self.progress.received(), now) {
-            link.has_timed_out.store(true, Ordering::Relaxed);
+            self.channels.link.has_timed_out.store(true, Ordering::Relaxed);
+            self.stream.reset_on_drop();
             return Err(Failure::transient("the server stopped responding"));
         }
 
         let DueFeedback::Report { request_reply } = self.feedback.due(has_update, now) else {
             return Ok(());
         };
-        // While a reply is outstanding, give the guard the walsender's PID, and ask it to check
-        // whether that process is busy. If it is, a later call restarts the timeout.
-        *link.silent_walsender.lock() =
-            self.feedback.awaits_reply().then_some(self.server.walsender_pid);
+        // How long an outstanding reply may take depends on what the walsender is doing.
         if self.feedback.awaits_reply() {
+            self.request_observation();
             self.progress.request_check(Urgency::Routine);
         }
         self.send_status(request_reply)
