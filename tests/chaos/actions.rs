@@ -22,6 +22,8 @@
 //! | `scheduling` | Write, move and cancel scheduled events |
 //! | `leaks` | Provoke errors that quote a row, whose payload must not reach a log |
 //! | `outage`, `degraded` | Make a sink unavailable, or slow or partly failing |
+//! | `takeovers` | Cut the active instance from its broker, and let its standby take over |
+//! | `walsenders` | Make PostgreSQL end a walsender whose relay has a full window |
 //! | `pausing` | Pause one sink or all of them, and resume them a few steps later |
 //! | `pressure` | Exceed the WAL budget in an outage, disturb the catch-up after it, and invalidate slots |
 //! | `replays` | Create situations in which a relay could send an old event behind the newer ones of its key |
@@ -59,7 +61,9 @@ mod servers;
 mod shards;
 mod state;
 mod tables;
+mod takeovers;
 mod trial;
+mod walsenders;
 mod writes;
 
 use crate::walk::Walk;
@@ -131,6 +135,11 @@ pub static ACTIONS: &[Action] = actions![
     scheduling::cancel 30,
     leaks::quote_rows 25,
     outage::sink_outage 7,
+    outage::refuse_connections 45,
+    takeovers::refuse_active 12,
+    takeovers::black_hole_active 16,
+    walsenders::terminate_blocked_walsender 18,
+    walsenders::invalidate_blocked_slot 18,
     pausing::pause 35,
     pressure::wal_pressure 5,
     pressure::disturb_catch_up 8,

@@ -108,6 +108,9 @@ impl Walk<'_> {
             "grace_period": "1s",
             "monitor": {"interval": "1s"},
         });
+        if let Some(events) = relay.max_parked_events {
+            config["parking"] = json!({"max_events": events});
+        }
         if let Some(rate) = relay.max_rate {
             config["max_rate"] = json!(rate);
         }

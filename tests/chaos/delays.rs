@@ -1,10 +1,13 @@
-//! Decides whether a frozen process or a stalled network link in the chaos test explains why a
+//! Decides whether a frozen process or a stalled link to a sink in the chaos test explains why a
 //! record has arrived after a later event of its key.
 //!
 //! The guarantee that a key ends on its newest event has an exception for a request that was
 //! already in flight. The harness cannot see which requests are in flight, so it judges by who sent
 //! a record, when its event was written, and what has arrived since the fault began. Events and
 //! processes are numbered in the order of their creation.
+//!
+//! Nothing else excuses what a process sends after it has lost the stream, because a running
+//! process takes its events out of its clients.
 
 use std::time::Duration;
 
@@ -35,9 +38,6 @@ pub enum DelayCause {
     /// The process is suspended. When it resumes, it sends the events that it had read, even if
     /// another process has taken over.
     Freeze { process: usize },
-    /// The link to PostgreSQL is stalled. When it resumes, a process first receives old events, and
-    /// only then learns that another process has taken over.
-    DatabaseStall,
     /// The link is stalled or slow, so a request on one connection can arrive after its retry on
     /// another.
     SinkStall { sink: usize },
@@ -73,7 +73,6 @@ impl DelayCause {
     pub fn describe(self) -> &'static str {
         match self {
             Self::Freeze { .. } => "in flight in a frozen process that was superseded",
-            Self::DatabaseStall => "in flight in a process that was superseded during a stall",
             Self::SinkStall { .. } => "in flight on a stalled link, and overtaken by its retry",
         }
     }
@@ -97,7 +96,6 @@ impl Delay {
             DelayCause::Freeze { process } => {
                 late.process == process && later_events.any(is_from_other_process)
             }
-            DelayCause::DatabaseStall => later_events.any(is_from_other_process),
             DelayCause::SinkStall { sink } => {
                 // The same event must have arrived before, as the retry, and a later event after
                 // that.

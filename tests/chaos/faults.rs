@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::common::blocking::RUNTIME;
 use crate::common::proxy::Proxy;
 use crate::delays::{DelayCause, FaultEnd};
 use crate::incomplete::Disturbance;
@@ -38,6 +39,8 @@ pub enum Fault {
     Down { relay: usize },
     /// The link forwards data slowly or not at all.
     Stalled { link: usize },
+    /// The sink refuses the connections of all instances.
+    Outage { sink: usize },
     /// A webhook throttles or fails requests.
     Degraded { sink: usize },
     /// The walk has run `pgoutbox pause` for the relay, which may have failed.
@@ -51,8 +54,9 @@ impl Fault {
     fn delay_cause(&self) -> Option<DelayCause> {
         match *self {
             Self::Frozen { process, .. } => Some(DelayCause::Freeze { process }),
-            Self::Stalled { link: POSTGRES_LINK } => Some(DelayCause::DatabaseStall),
-            Self::Stalled { link } => Some(DelayCause::SinkStall { sink: link }),
+            Self::Stalled { link } if link != POSTGRES_LINK => {
+                Some(DelayCause::SinkStall { sink: link })
+            }
             _ => None,
         }
     }
@@ -60,7 +64,10 @@ impl Fault {
     /// Whether requests to a sink can fail, time out or be withheld because of this fault.
     pub fn fails_requests(&self) -> bool {
         match *self {
-            Self::Frozen { .. } | Self::Degraded { .. } | Self::Paused { .. } => true,
+            Self::Frozen { .. }
+            | Self::Outage { .. }
+            | Self::Degraded { .. }
+            | Self::Paused { .. } => true,
             Self::Stalled { link } => link != POSTGRES_LINK,
             _ => false,
         }
@@ -85,6 +92,14 @@ impl Walk<'_> {
 
     pub fn has_fault(&self, matches: impl Fn(&Fault) -> bool) -> bool {
         self.faults.iter().any(|(_, fault)| matches(fault))
+    }
+
+    /// Whether PostgreSQL gets no answer from some relay, because its process is frozen or its link
+    /// is stalled.
+    pub fn is_relay_frozen_for_postgres(&self) -> bool {
+        self.has_fault(|fault| {
+            matches!(fault, Fault::Frozen { .. } | Fault::Stalled { link: POSTGRES_LINK })
+        })
     }
 
     pub fn is_key_in_open_transaction(&self, key: &str) -> bool {
@@ -169,6 +184,10 @@ impl Walk<'_> {
             Fault::Stalled { link } => {
                 self.link_proxy(*link).resume();
                 self.log_detail(format!("resume link {link}"));
+            }
+            Fault::Outage { sink } => {
+                RUNTIME.block_on(self.destinations[*sink].proxy.listen());
+                self.log_detail(format!("sink {sink} accepts connections"));
             }
             Fault::Degraded { sink } => {
                 if let Some(server) = self.destinations[*sink].webhook_server() {

@@ -14,6 +14,9 @@ pub enum Kind {
     Plain,
     NullPayload,
     NullKey,
+    /// The row has a large value in a column that no route uses. It is compressed in the table and
+    /// the WAL, and takes room only on the replication connection.
+    Padded,
     /// The row is inserted and deleted in one transaction.
     Deleted,
     /// The event is a logical decoding message, and has no row.

@@ -27,7 +27,8 @@
 //! | `ledger` | Lists the events that the test has written, and which relays must deliver them |
 //! | `oracle` | Checks the delivery guarantees, by comparing the ledger with the brokers and the database |
 //! | `operator` | Runs the fixes that pgoutbox prints, as an operator would |
-//! | `delays` | Decides whether a frozen process or a stalled link explains why a record has arrived out of order |
+//! | `checkpoints` | Checks that no relay blocks PostgreSQL's checkpoints |
+//! | `delays` | Decides whether a frozen process or a stalled link to a sink explains why a record has arrived out of order |
 //! | `harmless` | Checks that an action has neither made a relay need an operator, nor made it redeliver most of a table |
 //! | `incomplete` | Checks that a relay lists a key as incomplete only if the walk has disturbed its resend |
 //! | `last_record` | Checks that each key's last record is its newest event |
@@ -41,6 +42,7 @@ mod common;
 
 mod actions;
 mod brokers;
+mod checkpoints;
 mod config;
 mod database;
 mod delays;

@@ -284,6 +284,7 @@ impl Walk<'_> {
         self.require_readable_rows()?;
         self.check_last_records()?;
         self.check_leaks()?;
+        self.check_checkpoint()?;
 
         // Every relay is now healthy and has no gap, so the earlier exposures do not apply to later
         // events.

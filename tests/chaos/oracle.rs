@@ -269,6 +269,10 @@ impl Walk<'_> {
         {
             self.fail_if_any("unpaused: a paused sink received an event", &[relay_and_event])?;
         }
+        if self.relays[relay].superseded_processes.contains(&process) {
+            let what = format!("late: process {process} sent an event after it lost the stream");
+            self.fail_if_any(&what, &[relay_and_event])?;
+        }
 
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {

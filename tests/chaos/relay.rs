@@ -66,6 +66,8 @@ pub struct Relay {
     pub has_only_polled: bool,
     /// `window.events`, if it is not the default.
     pub window: Option<usize>,
+    /// `parking.max_events`, if it is not the default.
+    pub max_parked_events: Option<usize>,
     /// `max_rate` of each shard, if there is a limit.
     pub max_rate: Option<usize>,
     /// Whether new instances limit their waits to [`SHORT_WAIT_MILLISECONDS`].
@@ -80,6 +82,9 @@ pub struct Relay {
     /// The pause for which `pgoutbox pause` has reported that nothing is in flight. The walk
     /// checks that its sinks receive no later events.
     pub confirmed_pause: Option<ConfirmedPause>,
+    /// The numbers of the processes that have lost the stream for good, and whose earlier records
+    /// have all been read. No further record may come from them.
+    pub superseded_processes: Vec<usize>,
     /// Whether `pgoutbox drop` has removed the relay.
     pub dropped: bool,
     pub instances: Vec<Instance>,
@@ -417,16 +422,29 @@ impl Walk<'_> {
                 continue;
             }
             let config = self.config(relay);
-            let port = free_ports(MAX_SHARDS);
-            for shard in missing {
-                let index = shard.index.to_string();
-                let args: &[&str] =
-                    if shard.count == 1 { &["run"] } else { &["run", "--shard", &index] };
-                let instance = self.spawn(relay, args, config.clone(), port)?;
-                self.relays[relay].instances.push(Instance { shard, ..instance });
-            }
+            let instances = self.start_instances(relay, missing, &config)?;
+            self.relays[relay].instances.extend(instances);
         }
         Ok(())
+    }
+
+    /// Starts one instance for each of `shards`, and leaves them to the caller.
+    pub fn start_instances(
+        &mut self,
+        relay: usize,
+        shards: Vec<Shard>,
+        config: &Value,
+    ) -> Result<Vec<Instance>> {
+        let port = free_ports(MAX_SHARDS);
+        let mut instances = Vec::new();
+        for shard in shards {
+            let index = shard.index.to_string();
+            let args: &[&str] =
+                if shard.count == 1 { &["run"] } else { &["run", "--shard", &index] };
+            let instance = self.spawn(relay, args, config.clone(), port)?;
+            instances.push(Instance { shard, ..instance });
+        }
+        Ok(instances)
     }
 
     pub fn stop(&mut self, relay: usize) {

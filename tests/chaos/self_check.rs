@@ -28,7 +28,6 @@ const SINK_STALL: DelayCause = DelayCause::SinkStall { sink: 0 };
 /// Panics at the first wrong decision.
 pub fn run() {
     a_freeze_excuses_only_the_superseded_process();
-    a_database_stall_excuses_only_a_superseded_process();
     a_sink_stall_excuses_only_a_request_that_was_retried();
     a_fault_excuses_nothing_that_came_after_it();
     an_entry_needs_a_disturbance_that_matches_its_cause();
@@ -75,28 +74,17 @@ fn a_freeze_excuses_only_the_superseded_process() {
         None,
         "excused although nothing overtook the record"
     );
+    let of_other_relay = Arrival { relay: 1, ..late.clone() };
+    assert_eq!(
+        fault_with_deliveries_by(FREEZE, 2).record(&of_other_relay),
+        None,
+        "excused by the deliveries of another relay"
+    );
     let at_other_sink = Arrival { sink: 1, ..late };
     assert_eq!(
         fault_with_deliveries_by(FREEZE, 2).record(&at_other_sink),
         None,
         "excused although nothing overtook the record at that sink"
-    );
-}
-
-fn a_database_stall_excuses_only_a_superseded_process() {
-    let stall = DelayCause::DatabaseStall;
-    assert_eq!(fault_with_deliveries_by(stall, 2).record(&arrival(1, 1)), Some(stall));
-
-    assert_eq!(
-        fault_with_deliveries_by(stall, 1).record(&arrival(1, 1)),
-        None,
-        "excused although no other process took over"
-    );
-    let of_other_relay = Arrival { relay: 1, ..arrival(1, 1) };
-    assert_eq!(
-        fault_with_deliveries_by(stall, 2).record(&of_other_relay),
-        None,
-        "excused by the deliveries of another relay"
     );
 }
 

@@ -175,7 +175,7 @@ impl Table {
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
              aggregate_id text, event_type text NOT NULL, payload text, part int, note int, \
-             trace text, \
+             trace text, padding text, \
              record_time timestamptz, {time} timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
         );
 

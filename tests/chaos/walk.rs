@@ -35,6 +35,9 @@ const ACTIONS_PER_SETTLE_POINT: u64 = 25;
 const MAX_DRAWS_PER_ACTION: u64 = 50;
 /// After this many steps, the oldest key of each source is replaced with a new one.
 const STEPS_PER_RETIRED_KEY: u64 = 4;
+/// How often a checkpoint must complete, apart from the settle points. One after every step would
+/// leave a crash of PostgreSQL no WAL to replay.
+const STEPS_PER_CHECKPOINT: u64 = 3;
 
 /// The choices that a walk's seed makes before the first step.
 #[derive(Debug)]
@@ -230,6 +233,9 @@ impl<'a> Walk<'a> {
 
             self.let_relays_work()?;
             self.check_invariants()?;
+            if self.step.is_multiple_of(STEPS_PER_CHECKPOINT) {
+                self.check_checkpoint()?;
+            }
             if self.step.is_multiple_of(STEPS_PER_RETIRED_KEY) {
                 self.retired_keys += 1;
             }

@@ -12,7 +12,6 @@ use serde_json::json;
 use crate::Result;
 use crate::actions::scheduling::SCHEDULE_TABLE;
 use crate::brokers::Broker;
-use crate::faults::{Fault, POSTGRES_LINK};
 use crate::ledger::{Event, Kind, Obligation, Outcome, Source};
 use crate::postgres::LOCK_TIMEOUT;
 use crate::table::{EventColumn, IdKind, Layout};
@@ -23,6 +22,8 @@ pub const KEYS_PER_SOURCE: usize = 4;
 /// Events alternate between old and recent Kafka timestamps, in runs of this length.
 /// [`record_time_sql`] explains why.
 const EVENTS_PER_TIMESTAMP_PHASE: usize = 20;
+/// The size of the unused value in a row of the kind [`Kind::Padded`].
+const PADDING_BYTES: usize = 256 * 1024;
 
 /// Statements that have yet to commit, and the events that they write.
 #[derive(Default)]
@@ -133,11 +134,15 @@ impl Walk<'_> {
         let is_child = part > 0 && table.shape.layout == Layout::Inherited;
         let name = if is_child { table.child_name(part) } else { table.name.clone() };
         let record_time = record_time_sql(event);
+        let padding = match event.kind {
+            Kind::Padded => format!("repeat('x', {PADDING_BYTES})"),
+            _ => "NULL".to_owned(),
+        };
         // An empty key or payload stands for NULL.
         let mut sql = format!(
-            "INSERT INTO {name} ({columns}, record_time) \
+            "INSERT INTO {name} ({columns}, record_time, padding) \
              VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), '{trace}', {part}, \
-             {record_time});"
+             {record_time}, {padding});"
         );
         if event.kind == Kind::Deleted {
             // The event type includes the event's number, so it selects only this row.
@@ -176,10 +181,7 @@ impl Walk<'_> {
     pub fn run_as_application(&mut self, sql: &str) -> Result<bool> {
         let Err(error) = self.application.execute(sql) else { return Ok(true) };
         self.application.execute("ROLLBACK")?;
-        let is_explained = self.has_fault(|fault| {
-            matches!(fault, Fault::Frozen { .. } | Fault::Stalled { link: POSTGRES_LINK })
-        });
-        if is_explained && error.to_string().contains(LOCK_TIMEOUT) {
+        if self.is_relay_frozen_for_postgres() && error.to_string().contains(LOCK_TIMEOUT) {
             return Ok(false);
         }
         Err(format!("disturbed: a writer failed: {error}").into())

@@ -1,10 +1,10 @@
-//! Defines the chaos action in which one sink is unavailable while another is available, so that
-//! its events are parked.
+//! Defines chaos actions in which a sink refuses the connections of all instances.
 
 use rand::Rng;
 
 use crate::Result;
 use crate::common::blocking::{RUNTIME, pause_ms};
+use crate::faults::Fault;
 use crate::ledger::Kind;
 use crate::operator::LONG_TIMEOUT_MS;
 use crate::relay::Instance;
@@ -17,7 +17,22 @@ const WINDOW_EVENTS: usize = 24;
 /// How many events are written during the outage. They fill more than half of the window.
 const OUTAGE_EVENTS: usize = 16;
 
-/// Writes events during an outage, and checks that they arrive afterwards, most of them only once.
+/// Begins an outage of the relay's sink, which overlaps the actions of the next few steps.
+pub fn refuse_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let sink = walk.relays[relay].sink;
+    if walk.has_fault(|fault| matches!(fault, Fault::Outage { sink: down } if *down == sink)) {
+        return Ok(false);
+    }
+    walk.log_detail(format!("sink {sink} refuses connections"));
+    RUNTIME.block_on(walk.destinations[sink].proxy.close());
+    walk.keep_fault_active(Fault::Outage { sink });
+    Ok(true)
+}
+
+/// Makes one sink unavailable while another is available, so that its events are parked.
+///
+/// Half of these outages then overlap the actions of the next few steps, any of which may cause
+/// duplicates. The others end at once, and most of their events must arrive only once.
 pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     // Keep a second sink in the configuration, which has no route but stays available. If all of
@@ -37,12 +52,19 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     if may_rename && walk.rng.random() && walk.rename_random_column(table)? {
         walk.write_to(Some(table), Kind::Plain, /* count */ 4)?;
     }
-    RUNTIME.block_on(walk.destinations[sink].proxy.listen());
 
     // Restore the default window in the configuration, but do not deploy it yet. A restart would
     // discard any stale copies of the events that the Kafka client still holds, and so hide the
     // duplicates that this action looks for.
     walk.relays[relay].window = None;
+    if walk.rng.random() {
+        walk.keep_fault_active(Fault::Outage { sink });
+        walk.totals.add("sink outages", "left to overlap other actions", 1);
+        return Ok(true);
+    }
+    RUNTIME.block_on(walk.destinations[sink].proxy.listen());
+    walk.totals.add("sink outages", "checked for duplicates", 1);
+
     // Each entry is `((relay, event number), allowed deliveries)`. The check below fails if more
     // than half of the events exceed that limit.
     let one_delivery_each =

@@ -109,9 +109,6 @@ fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
         walk.retired_keys += KEYS_PER_SOURCE;
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }
-    // Parking writes WAL too, so the relay limits it to a tenth of all WAL written. Write 4 MiB
-    // more, so that the whole backlog fits.
-    walk.sql.execute(&format!("{WRITE_UNRELATED_WAL}; {WRITE_UNRELATED_WAL}"))?;
     force_parking_by_wal_pressure(walk, relay)
 }
 
@@ -186,10 +183,26 @@ fn reload_or_kill(walk: &mut Walk, relay: usize) -> Result {
 /// Makes PostgreSQL invalidate the slots through `max_slot_wal_keep_size`. A relay recovers
 /// automatically if its tables allow that. Otherwise the walk later runs `recover`.
 pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // End the faults first, because the checkpoint below would wait for the walsender of a relay
-    // that is paused with SIGSTOP.
-    walk.end_all_faults()?;
+    // The checkpoint would wait for the walsender of a frozen relay.
+    if walk.is_relay_frozen_for_postgres() {
+        walk.end_all_faults()?;
+    }
+    exceed_slot_limit(walk)?;
+    walk.write()?;
+    pause_ms(walk.rng.random_range(0..1500));
 
+    // Despite its name, the column `polled` holds the stored state of every relay, as JSON. An
+    // automatic recovery adds `was_invalidated`.
+    let recovered =
+        walk.sql.rows("SELECT 1 FROM pgoutbox.relay WHERE polled LIKE '%was_invalidated%'")?;
+    walk.totals.add("WAL pressure", "relays that have recovered a slot", recovered.len());
+    reload_or_kill(walk, relay)?;
+    Ok(true)
+}
+
+/// Writes more WAL than `max_slot_wal_keep_size`, and checks that the checkpoint completes which
+/// invalidates the slots that lag.
+pub fn exceed_slot_limit(walk: &mut Walk) -> Result {
     let set_wal_limit = |walk: &Walk, size: &str| {
         walk.sql.execute(&format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{size}'"))?;
         walk.sql.execute("SELECT pg_reload_conf()")
@@ -202,8 +215,9 @@ pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
     // invalidates the slots that lag.
     pause_ms(100);
     walk.sql.execute(&format!(
-        "{WRITE_UNRELATED_WAL}; SELECT pg_switch_wal(); {WRITE_UNRELATED_WAL}; CHECKPOINT"
+        "{WRITE_UNRELATED_WAL}; SELECT pg_switch_wal(); {WRITE_UNRELATED_WAL}"
     ))?;
+    walk.check_checkpoint()?;
     let unlimited = "-1";
     set_wal_limit(walk, unlimited)?;
 
@@ -211,14 +225,5 @@ pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
     for relay in walk.live_relays() {
         walk.record_slot_loss(relay);
     }
-    walk.write()?;
-    pause_ms(walk.rng.random_range(0..1500));
-
-    // Despite its name, the column `polled` holds the stored state of every relay, as JSON. An
-    // automatic recovery adds `was_invalidated`.
-    let recovered =
-        walk.sql.rows("SELECT 1 FROM pgoutbox.relay WHERE polled LIKE '%was_invalidated%'")?;
-    walk.totals.add("WAL pressure", "relays that have recovered a slot", recovered.len());
-    reload_or_kill(walk, relay)?;
-    Ok(true)
+    Ok(())
 }

@@ -10,7 +10,7 @@ use super::commands::newest_key_with_row;
 use super::outage::wait_up_to_seconds;
 use crate::Result;
 use crate::common::blocking::pause_ms;
-use crate::faults::{Fault, POSTGRES_LINK};
+use crate::faults::Fault;
 use crate::ledger::Kind;
 use crate::operator::LONG_TIMEOUT_MS;
 use crate::relay::{Instance, Shard};
@@ -201,7 +201,13 @@ fn await_standbys(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     // These faults may keep an instance from starting, so the wait is shorter with them.
     let is_obstructed = walk.has_fault(|fault| {
-        matches!(fault, Fault::Down { .. } | Fault::Frozen { .. } | Fault::Stalled { .. })
+        matches!(
+            fault,
+            Fault::Down { .. }
+                | Fault::Frozen { .. }
+                | Fault::Stalled { .. }
+                | Fault::Outage { .. }
+        )
     });
     let relay = &walk.relays[relay];
     let has_standbys = || {
@@ -238,7 +244,5 @@ fn count_session_failures(instance: &Instance) -> Result<usize> {
 
 /// Returns whether a fault can hold up a request until after its caller has given up.
 fn can_delay_request(walk: &Walk) -> bool {
-    walk.has_fault(|fault| {
-        matches!(fault, Fault::Frozen { .. } | Fault::Stalled { link: POSTGRES_LINK })
-    })
+    walk.is_relay_frozen_for_postgres()
 }
