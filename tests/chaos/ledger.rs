@@ -14,8 +14,8 @@ pub enum Kind {
     Plain,
     NullPayload,
     NullKey,
-    /// The row has a large value in a column that no route uses. It is compressed in the table and
-    /// the WAL, and takes room only on the replication connection.
+    /// The row has large values in columns that no route uses. They are compressed in the table and
+    /// the WAL, and take room only on the replication connection.
     Padded,
     /// The row is inserted and deleted in one transaction.
     Deleted,

@@ -9,6 +9,9 @@ use serde_json::Value;
 /// The most relays that a walk can have, including dropped ones. Each has its own status column.
 pub const MAX_RELAYS: usize = 6;
 
+/// How many columns a table has only to make some of its rows large.
+pub const PADDING_COLUMNS: usize = 24;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Layout {
     Plain,
@@ -175,10 +178,13 @@ impl Table {
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
              aggregate_id text, event_type text NOT NULL, payload text, part int, note int, \
-             trace text, padding text, \
+             trace text, \
              record_time timestamptz, {time} timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
         );
 
+        for column in 0..PADDING_COLUMNS {
+            sql += &format!("padding_{column} text, ");
+        }
         if shape.xid {
             let constraint = if shape.nulls { "" } else { "NOT NULL" };
             sql += &format!("xid xid8 {constraint} DEFAULT pg_current_xact_id(), ");

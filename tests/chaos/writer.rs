@@ -14,7 +14,7 @@ use crate::actions::scheduling::SCHEDULE_TABLE;
 use crate::brokers::Broker;
 use crate::ledger::{Event, Kind, Obligation, Outcome, Source};
 use crate::postgres::LOCK_TIMEOUT;
-use crate::table::{EventColumn, IdKind, Layout};
+use crate::table::{EventColumn, IdKind, Layout, PADDING_COLUMNS};
 use crate::walk::Walk;
 
 /// How many ordering keys of a source receive new events at any time.
@@ -22,8 +22,9 @@ pub const KEYS_PER_SOURCE: usize = 4;
 /// Events alternate between old and recent Kafka timestamps, in runs of this length.
 /// [`record_time_sql`] explains why.
 const EVENTS_PER_TIMESTAMP_PHASE: usize = 20;
-/// The size of the unused value in a row of the kind [`Kind::Padded`].
-const PADDING_BYTES: usize = 256 * 1024;
+/// The size of each unused value in a row of the kind [`Kind::Padded`]. A relay would reject the
+/// event as too large if one of them exceeded 8 KiB.
+const PADDING_BYTES: usize = 8000;
 
 /// Statements that have yet to commit, and the events that they write.
 #[derive(Default)]
@@ -134,15 +135,15 @@ impl Walk<'_> {
         let is_child = part > 0 && table.shape.layout == Layout::Inherited;
         let name = if is_child { table.child_name(part) } else { table.name.clone() };
         let record_time = record_time_sql(event);
-        let padding = match event.kind {
-            Kind::Padded => format!("repeat('x', {PADDING_BYTES})"),
-            _ => "NULL".to_owned(),
-        };
+        let padded_columns = if event.kind == Kind::Padded { PADDING_COLUMNS } else { 0 };
+        let padding_columns: String =
+            (0..padded_columns).map(|n| format!(", padding_{n}")).collect();
+        let padding = format!(", repeat('x', {PADDING_BYTES})").repeat(padded_columns);
         // An empty key or payload stands for NULL.
         let mut sql = format!(
-            "INSERT INTO {name} ({columns}, record_time, padding) \
+            "INSERT INTO {name} ({columns}, record_time{padding_columns}) \
              VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), '{trace}', {part}, \
-             {record_time}, {padding});"
+             {record_time}{padding});"
         );
         if event.kind == Kind::Deleted {
             // The event type includes the event's number, so it selects only this row.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::outage::wait_up_to_seconds;
 use crate::Result;
+use crate::brokers::Broker;
 use crate::common::blocking::{RUNTIME, pause_ms};
 use crate::common::proxy::Proxy;
 use crate::ledger::Kind;
@@ -125,11 +126,9 @@ fn replace_active(walk: &mut Walk, relay: usize, cut: Cut, losses: &[Loss]) -> R
     let closed_ports = closed_sockets.map(|it| it.port).collect();
     host.restore_path_and_stop(cut)?;
     walk.read_all_deliveries()?;
+    check_late_requests(walk, relay, &host.sink_link, &in_flight, &closed_ports)?;
 
     let broker = walk.scenario.sinks[walk.relays[relay].sink];
-    if broker.deduplicates() {
-        check_late_requests(walk, relay, &host.sink_link, &in_flight, &closed_ports)?;
-    }
     let mode = if walk.relays[relay].polls { "polling" } else { "WAL" };
     walk.totals.add("takeovers by cause", format!("{mode}, {cut:?}, {loss:?}"), 1);
     let bytes = if has_waiting_bytes { ", with bytes in the socket" } else { "" };
@@ -140,8 +139,8 @@ fn replace_active(walk: &mut Walk, relay: usize, cut: Cut, losses: &[Loss]) -> R
 /// Fails if one of the events `in_flight` has crossed `link` since the path returned. A receiver
 /// that deduplicates discards such a request, so its records cannot show that.
 ///
-/// The clients of these sinks leave a closed socket's bytes to the kernel, so the connections from
-/// `closed_ports` are exempt.
+/// The clients of HTTP, NATS and SQS leave a closed socket's bytes to the kernel, so their
+/// connections from `closed_ports` are exempt.
 fn check_late_requests(
     walk: &mut Walk,
     relay: usize,
@@ -149,11 +148,13 @@ fn check_late_requests(
     in_flight: &[usize],
     closed_ports: &BTreeSet<u16>,
 ) -> Result {
+    let broker = walk.scenario.sinks[walk.relays[relay].sink];
+    let lingers = matches!(broker, Broker::Http | Broker::Nats | Broker::Sqs);
     for (port, bytes) in link.take_recorded_requests() {
         let text = String::from_utf8_lossy(&bytes);
         let is_sent = |number: &&usize| text.contains(&walk.events[**number].traceparent());
         let late = Vec::from_iter(in_flight.iter().filter(is_sent).map(|&number| (relay, number)));
-        if closed_ports.contains(&port) {
+        if lingers && closed_ports.contains(&port) {
             let reason = "in a closed HTTP, NATS or SQS socket whose packets were dropped";
             walk.totals.add("exempt and sent by a former active instance", reason, late.len());
         } else {
