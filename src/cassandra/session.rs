@@ -45,13 +45,14 @@ use self::redirect::Redirect;
 use self::resender::Resender;
 use super::audit;
 use super::preflight::GroupConnection;
-use super::store::lease::{Lease, is_retriable};
+use super::store::lease::{Lease, is_retriable, sending_period};
 use super::store::locks::{LockTable, OwnLocks};
 use super::store::parked::AbandonedRows;
 use super::store::progress::Progress;
 use super::store::registry::TopicStart;
 use super::store::sent::SentLog;
 use crate::outbox::Position;
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::relay::backend::OpenContext;
 use crate::relay::resend::ResendOrder;
@@ -87,6 +88,8 @@ pub struct SessionResources {
 #[derive(Debug)]
 pub struct CassandraSource {
     ledger: SharedLedger,
+    /// How long the relay may send after a renewal of the lease.
+    sending_period: Duration,
     /// Passes the confirmed position to the keeper. Dropping this sender ends the session.
     confirmed: watch::Sender<Position>,
     /// Receives the failure that stops reading. It is `None` once `ended` has returned.
@@ -134,6 +137,7 @@ impl CassandraSource {
         let resender = Resender::new(Redirect::new(context.config, orders));
         let reader = Reader::new(feed, context, relay_state, sent_log, starts, resender);
 
+        let sending_period = sending_period(outbox.config.lease);
         let keeps_lease = Arc::new(AtomicBool::new(false));
         let session = Session {
             connected,
@@ -143,7 +147,8 @@ impl CassandraSource {
             keeps_lease: Arc::clone(&keeps_lease),
         };
         let task = tokio::spawn(session.run(reader, keeper, failed));
-        (Self { ledger, confirmed, failure: Some(failure), keeps_lease, task }, batches)
+        let failure = Some(failure);
+        (Self { ledger, sending_period, confirmed, failure, keeps_lease, task }, batches)
     }
 }
 
@@ -158,6 +163,10 @@ impl Source for CassandraSource {
 
     fn health(&self) -> Health {
         self.ledger.lock().health()
+    }
+
+    fn owned_until(&self) -> Option<Now> {
+        Some(self.ledger.lock().lease_renewed_at + self.sending_period)
     }
 
     /// Never returns, because this source does not watch for a server shutdown.

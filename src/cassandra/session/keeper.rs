@@ -20,6 +20,7 @@ use crate::cassandra::store::lease::{Lease, is_retriable, renewal_interval};
 use crate::cassandra::store::progress::Progress;
 use crate::cassandra::store::sent::{SentLog, SentRows};
 use crate::outbox::Position;
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 
 /// Keeps the stored progress up to date, and the lease alive.
@@ -110,7 +111,7 @@ impl Keeper {
     /// Stores `progress`, which renews the lease, and notes the progress and the time of the
     /// renewal in the ledger.
     async fn save(&self, progress: Progress) -> Result<(), Failure> {
-        let began = Instant::now();
+        let began = Now::read();
         self.lease.lock().await.save(&progress).await?;
         let mut ledger = self.ledger.lock();
         ledger.stored_progress = progress;

@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::cassandra::store::progress::Progress;
 use crate::cassandra::store::sent::SentRows;
 use crate::outbox::Position;
+use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::relay::source::Health;
 
@@ -32,7 +32,7 @@ pub(super) struct Ledger {
     /// The progress that was last written to Cassandra.
     pub(super) stored_progress: Progress,
     /// When the last successful renewal of the lease began.
-    pub(super) lease_renewed_at: Instant,
+    pub(super) lease_renewed_at: Now,
     pub(super) read_failures: FailureStreak,
     pub(super) write_failures: FailureStreak,
     /// A counter that rises while the session's task runs, for the liveness check.
@@ -64,7 +64,7 @@ impl Ledger {
             unrecorded_rows: 0,
             has_unrecorded_late_rows: false,
             stored_progress: stored.clone(),
-            lease_renewed_at: Instant::now(),
+            lease_renewed_at: Now::read(),
             read_failures: FailureStreak::default(),
             write_failures: FailureStreak::default(),
             heartbeats: 0,

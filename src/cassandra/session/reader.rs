@@ -109,7 +109,7 @@ impl Reader {
     /// Returns whether the lease is still valid, and there is room for more unrecorded rows.
     fn may_read(&self) -> bool {
         let ledger = self.feed.ledger.lock();
-        ledger.lease_renewed_at.elapsed() < self.feed.outbox.config.lease
+        ledger.lease_renewed_at.instant.elapsed() < self.feed.outbox.config.lease
             && ledger.unrecorded_rows < MAX_UNRECORDED_ROWS
     }
 

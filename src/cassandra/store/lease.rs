@@ -243,3 +243,9 @@ pub fn is_fenced(failure: &Failure) -> bool {
 pub fn renewal_interval(lease: Duration) -> Duration {
     (lease / 4).min(Duration::from_secs(1))
 }
+
+/// Returns how long the holder may send after a renewal. The rest of the lease is for the events in
+/// flight to be acknowledged or aborted, before a standby can take over.
+pub fn sending_period(lease: Duration) -> Duration {
+    lease - (lease / 3).min(Duration::from_secs(2))
+}

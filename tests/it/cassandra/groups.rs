@@ -1,13 +1,18 @@
 //! Tests consumer groups and shards of a Cassandra source, and the handover from an application's
 //! own consumers.
 
+use scylla::client::session_builder::SessionBuilder;
 use serde_json::json;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpListener;
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, event_number_of,
     run_successfully,
 };
-use crate::support::{OutboxRow, Relay, code_spans};
+use crate::support::{
+    Keyspace, OutboxRow, PrivateCassandra, Relay, code_spans, with_stall_timeout,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_existing_offset_is_adopted_and_handed_back() {
@@ -111,6 +116,39 @@ async fn a_frozen_lease_holder_is_fenced_and_stands_by() {
     holder.wait_state("standby").await;
     assert!(standby.terminate().await.success());
     holder.wait_state("streaming").await;
+}
+
+/// A standby that still reaches Cassandra could take over, although the holder's session goes on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_that_cannot_renew_its_lease_cancels_its_request() {
+    let extra_yaml = "";
+    let mut node = PrivateCassandra::start(extra_yaml).await;
+    let keyspace = Keyspace::create_on(&node.address(), "'dc1': 1", SessionBuilder::new()).await;
+    let fixture = Fixture::for_keyspace(keyspace).await;
+    // This receiver never responds, and the sink's timeout outlasts the test.
+    let receiver = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", receiver.local_addr().unwrap());
+    let settings = fixture
+        .settings_with_source_option("lease", "15s")
+        .with("sinks", json!({"events": {"http": {"url": url, "timeout": "10m"}}}))
+        .with("routes", json!([{"sink": "events"}]));
+    run_successfully(&settings, "init --create-table");
+    fixture.insert(1, 0).await;
+    let _relay = Relay::streaming(&settings).await;
+
+    // The sink also opens connections only to test the address, and sends nothing on those.
+    let mut request = with_stall_timeout("the request", async {
+        loop {
+            let (mut connection, _) = receiver.accept().await.unwrap();
+            if connection.read_u8().await.is_ok() {
+                return connection;
+            }
+        }
+    })
+    .await;
+    node.stop_with_signal("KILL").await;
+    let mut rest = Vec::new();
+    with_stall_timeout("the end of the connection", request.read_to_end(&mut rest)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
