@@ -450,17 +450,12 @@ impl SinkClient for KafkaSink {
     }
 
     fn abort_in_flight(&mut self) {
-        let has_in_flight = self.active.lock().pool.has_in_flight();
-        if has_in_flight {
-            self.withdraw_all();
-        }
+        self.active.lock().pool.request_abort();
+        self.driver.unpark();
     }
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // The stop can overtake a withdrawal, whose events must not be sent any more.
-            let is_withdrawn = self.active.lock().pool.is_withdrawn();
-            let grace = if is_withdrawn { Duration::ZERO } else { grace };
             self.request_stop(Instant::now() + grace);
             let timeout = grace + DRIVER_EXIT_TIMEOUT;
             if let Ok(Err(_)) = tokio::time::timeout(timeout, &mut self.driver_exit).await {

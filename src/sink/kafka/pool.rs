@@ -147,6 +147,8 @@ pub(super) struct Pool {
     /// Whether nothing was sent since the last [`Command::Withdraw`], which makes another one
     /// unnecessary.
     is_withdrawn: bool,
+    /// Whether [`Self::request_abort`] has found events in flight since the last step.
+    is_abort_requested: bool,
     /// The time of the last acknowledgement, or of the first send after an idle period.
     progress_at: Instant,
     assignment: Assignment,
@@ -162,6 +164,7 @@ impl Pool {
             opening_report: Some(0),
             commands: Vec::new(),
             is_withdrawn: false,
+            is_abort_requested: false,
             progress_at: now,
             assignment: Assignment::new(1),
             scaling: Scaling::new(max_size, now),
@@ -192,13 +195,11 @@ impl Pool {
         self.size() > 1 || self.phase != Phase::Running
     }
 
-    pub(super) fn has_in_flight(&self) -> bool {
-        self.assignment.in_flight() > 0
-    }
-
-    /// Whether the relay has withdrawn its events, and has sent none since.
-    pub(super) fn is_withdrawn(&self) -> bool {
-        self.is_withdrawn
+    /// Makes the next step withdraw the events that are still in flight then, if there are any.
+    /// That cannot be decided now, because the relay can learn of the last acknowledgement before
+    /// [`Self::on_polled`] does.
+    pub(super) fn request_abort(&mut self) {
+        self.is_abort_requested = self.assignment.in_flight() > 0;
     }
 
     /// Queues the command unless it repeats an earlier one, and returns whether it was queued.
@@ -291,9 +292,15 @@ impl Pool {
 
     /// Advances the state machine, and returns the driver's most urgent action.
     pub(super) fn step(&mut self, observed: Observation, now: Instant) -> Action {
+        let is_abort_requested = mem::take(&mut self.is_abort_requested);
+        if is_abort_requested && self.assignment.in_flight() > 0 {
+            self.submit(Command::Withdraw);
+        }
+
         if let Some(stop) = self.commands.iter().find(|it| matches!(it, Command::Stop(_))) {
             self.opening_report = None;
-            return Action::Run(*stop);
+            // The stop can overtake a withdrawal, whose events must not be sent any more.
+            return Action::Run(if self.is_withdrawn { Command::Stop(now) } else { *stop });
         }
         if let Phase::Stopped { size, until } = self.phase {
             return if now < until { Action::Wait(until - now) } else { Action::Create(size) };

@@ -72,12 +72,11 @@ impl Replacer<'_> {
         producers: Arc<Producers>,
         why: Replacement,
     ) -> (Vec<Report>, Duration) {
-        let is_withdrawn = !self.monitor.health().accepts_events();
-        if is_withdrawn {
-            // The producers would keep sending while they drain.
-            producers.purge();
-        } else {
+        if self.monitor.health().accepts_events() {
             producers.drain();
+        } else {
+            // The relay has withdrawn its events, which a drain would keep sending.
+            producers.purge();
         }
         let failures = producers.deliveries.take_failures();
         let fatal = producers.fatal_error();

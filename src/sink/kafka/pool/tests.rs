@@ -503,6 +503,29 @@ fn neither_idleness_nor_many_topics_shrink_the_pool_below_its_minimum() {
 /// During an outage, the relay withdraws the events in flight to park them. The pool sees the
 /// outage as `Replacement::Withdrawn`, a reason to replace its producers.
 #[test]
+fn an_abort_withdraws_only_events_that_are_still_in_flight_after_the_poll() {
+    for is_acknowledged in [false, true] {
+        let mut model = Model::with_max_size(1);
+        model.send(0, LEADER);
+        model.pool.request_abort();
+        if is_acknowledged {
+            model.pool.on_polled(&[lane(0, 0)], model.now);
+        }
+        let action = model.pool.step(model.observed, model.now);
+        assert_eq!(action == Action::Run(Command::Withdraw), !is_acknowledged);
+    }
+}
+
+#[test]
+fn a_stop_gives_aborted_events_no_time_to_be_sent() {
+    let mut model = Model::with_max_size(1);
+    model.send(0, LEADER);
+    model.pool.request_abort();
+    model.pool.submit(Command::Stop(model.now + Duration::from_secs(2)));
+    assert_eq!(model.pool.step(model.observed, model.now), Action::Run(Command::Stop(model.now)));
+}
+
+#[test]
 fn the_pool_restarts_at_its_minimum_after_an_outage() {
     let mut model = model_with_min_size(3);
     model.observed.replacement = Some(Replacement::Withdrawn);
