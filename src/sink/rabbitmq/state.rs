@@ -34,6 +34,7 @@ use super::destinations::Destinations;
 use super::error;
 use super::gates::PublishDecision;
 use super::message::{AmqpMessage, Envelope, MessageLimits};
+use super::probe::PublishProbeResult;
 use super::protocol::{Action, BrokerEvent, Command};
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
@@ -97,6 +98,9 @@ pub(super) struct PublishState {
     accepted: Vec<AmqpMessage>,
     /// The message of the running probe, if there is one.
     probe: Option<Unconfirmed>,
+    /// Whether a probe has timed out on this connection, so that its message may still be in the
+    /// socket.
+    has_abandoned_probe: bool,
     /// The published messages by tag, so the oldest is first. The failure is set if the broker has
     /// returned the message as unroutable, which it does before it sends the confirm.
     unconfirmed: BTreeMap<u64, (Unconfirmed, Option<Failure>)>,
@@ -135,6 +139,7 @@ impl PublishState {
             awaits_room: false,
             accepted: Vec::new(),
             probe: None,
+            has_abandoned_probe: false,
             unconfirmed: BTreeMap::new(),
             last_tag: 0,
             destinations,
@@ -193,7 +198,7 @@ impl PublishState {
                 }
                 self.reports.push(Report::Reset(Pace::Normal));
             }
-            Command::Abort if self.in_flight() == 0 && matches!(self.phase, Phase::Open) => {}
+            Command::Abort if !self.may_transmit() && matches!(self.phase, Phase::Open) => {}
             Command::Abort => {
                 self.on_command(Command::Withdraw, now);
                 // The driver may have events of this connection that it has not passed on yet, so
@@ -222,6 +227,9 @@ impl PublishState {
             BrokerEvent::Confirmed { tag, is_ack } => self.on_confirm(tag, is_ack, now),
             BrokerEvent::Probed(probed) => {
                 let Some(Unconfirmed { id, envelope, .. }) = self.probe.take() else { return };
+                if matches!(probed, PublishProbeResult::TimedOut(_)) {
+                    self.has_abandoned_probe = true;
+                }
                 let outcome = self.destinations.on_probed(id, &envelope, probed, now);
                 self.report(id, outcome);
             }
@@ -269,7 +277,7 @@ impl PublishState {
     /// Appends what the driver must do now.
     pub(super) fn next_actions(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let is_aborted = mem::take(&mut self.is_abort_pending);
-        if is_aborted && self.in_flight() > 0 {
+        if is_aborted && self.may_transmit() {
             let reason = "RabbitMQ had not confirmed all events when the relay had to stop sending";
             let failure = Failure::transient(reason).unacknowledged();
             self.on_event(BrokerEvent::ConnectionLost(failure), now);
@@ -308,6 +316,11 @@ impl PublishState {
     fn in_flight(&self) -> usize {
         let probing = usize::from(self.probe.is_some());
         self.accepted.len() + self.unconfirmed.len() + probing
+    }
+
+    /// Whether a message could still reach the broker on this connection.
+    fn may_transmit(&self) -> bool {
+        self.in_flight() > 0 || self.has_abandoned_probe
     }
 
     /// Publishes as many of the accepted messages as possible. If one must wait, so do the later
@@ -444,6 +457,7 @@ impl PublishState {
         self.retries = self.retries.saturating_add(1);
         self.actions.push(Action::Connect(backoff(self.retries, failure.class())));
         self.close_channel(Phase::Connecting(failure));
+        self.has_abandoned_probe = false;
     }
 
     /// Enters `Phase::Open`, and tells the relay to enqueue its unfinished deliveries again.

@@ -414,6 +414,19 @@ fn an_abort_drops_only_a_connection_that_has_unconfirmed_messages() {
 }
 
 #[test]
+fn an_abort_drops_a_connection_on_which_a_probe_has_timed_out() {
+    let mut model = Model::without_pipelining();
+    // After a confirm has timed out, the exchange's next message is a probe.
+    model.run([Step::Enqueue(0), Step::Seal, Step::Wait(CONFIRM_TIMEOUT.as_secs())]);
+    model.run([Step::Recover(true), Step::TakeReports, Step::Enqueue(0), Step::Seal]);
+    let times_out = 2;
+    model.run([Step::EndProbe(times_out), Step::TakeReports]);
+    assert_eq!(model.link, Link::Up);
+    model.run([Step::Abort]);
+    assert_eq!(model.link, Link::NeedsConnection);
+}
+
+#[test]
 fn a_probe_holds_back_only_its_own_lane() {
     let is_pipelined = true;
     let mut model = Model::new(is_pipelined);
