@@ -26,9 +26,11 @@ enum Outage {
     PacketLoss,
 }
 
-on_every_sink!(a_client_retries_nothing);
+// RabbitMQ's client never retries, so only its socket can keep an event.
+on_every_sink!(a_client_retries_nothing: kafka, kafka_without_merged_requests, http, nats, sqs, sns);
 on_every_sink!(a_socket_retransmits_nothing: kafka, kafka_without_merged_requests, rabbitmq);
-on_every_sink!(a_client_that_keeps_its_events_is_caught: kafka, rabbitmq);
+on_every_sink!(a_client_that_retries_is_caught: kafka);
+on_every_sink!(a_connection_that_stays_open_is_caught: rabbitmq);
 on_every_sink!(a_socket_that_lingers_is_caught: kafka, rabbitmq);
 
 async fn a_client_retries_nothing(setup: Setup) {
@@ -41,19 +43,23 @@ async fn a_socket_retransmits_nothing(setup: Setup) {
     }
 }
 
-async fn a_client_that_keeps_its_events_is_caught(setup: Setup) {
-    assert_sabotage_is_caught(setup, "keep_events_in_client").await;
+async fn a_client_that_retries_is_caught(setup: Setup) {
+    assert_sabotage_is_caught(setup, Outage::Hang, "keep_events_in_client").await;
+}
+
+async fn a_connection_that_stays_open_is_caught(setup: Setup) {
+    assert_sabotage_is_caught(setup, Outage::PacketLoss, "keep_events_in_client").await;
 }
 
 async fn a_socket_that_lingers_is_caught(setup: Setup) {
-    assert_sabotage_is_caught(setup, "linger_after_close").await;
+    assert_sabotage_is_caught(setup, Outage::PacketLoss, "linger_after_close").await;
 }
 
-async fn assert_sabotage_is_caught(mut setup: Setup, sabotage: &'static str) {
-    if can_drop_packets(&setup) {
+async fn assert_sabotage_is_caught(mut setup: Setup, outage: Outage, sabotage: &'static str) {
+    if outage == Outage::Hang || can_drop_packets(&setup) {
         let (outbox, ..) = &mut setup;
         outbox.settings.sabotage = Some(sabotage);
-        assert_ne!(count_late_events(setup, Outage::PacketLoss).await, 0);
+        assert_ne!(count_late_events(setup, outage).await, 0);
     }
 }
 
