@@ -122,7 +122,11 @@ fn find_blocked_walsender(walk: &Walk, relay: usize) -> Result<Option<Walsender>
     if earlier.is_empty() {
         return Ok(None);
     }
-    pause_ms(STANDSTILL_MS);
+    // The kernel wakes a writer only once much of its socket is free, so a waiting walsender may
+    // still have room for its last error. The signal of a reload makes it use that room.
+    pause_ms(STANDSTILL_MS / 2);
+    walk.sql.execute("SELECT pg_reload_conf()")?;
+    pause_ms(STANDSTILL_MS / 2);
     let unchanged = walk.sql.rows(&waiting_sql)?.into_iter().find(|row| earlier.contains(row));
     Ok(unchanged.map(|row| Walsender { pid: row[0].clone(), slot: row[1].clone() }))
 }
