@@ -11,7 +11,7 @@ use crate::support::{
 
 on_postgres!(
     a_pause_warns_of_an_event_in_doubt_until_the_sink_delivers_again,
-    a_request_of_an_ended_session_is_in_doubt_until_it_is_answered,
+    a_request_of_an_ended_session_is_canceled_and_stays_in_doubt,
     a_paused_kafka_sink_drains_between_sessions,
 );
 
@@ -38,7 +38,7 @@ async fn a_pause_warns_of_an_event_in_doubt_until_the_sink_delivers_again(server
     assert!(!output.contains("may still arrive"), "{output}");
 }
 
-async fn a_request_of_an_ended_session_is_in_doubt_until_it_is_answered(server: Server) {
+async fn a_request_of_an_ended_session_is_canceled_and_stays_in_doubt(server: Server) {
     let mut fixture = Fixture::new(server).await;
     fixture.settings = fixture.settings.clone().with_short_waits();
     fixture.configure("sinks.billing.http.timeout", "10m");
@@ -49,17 +49,17 @@ async fn a_request_of_an_ended_session_is_in_doubt_until_it_is_answered(server: 
     prevent_sessions(&fixture.database, &mut relay).await;
 
     wait_pause_warning(&fixture).await;
-    let status = relay.wait_status("the doubt", |it| it["paused"][0]["in_doubt"] == 1).await;
-    assert!(!is_drained(&status), "{status}");
+    let status = relay.wait_status("the drained sink", is_drained).await;
+    assert_eq!(status["paused"][0]["in_doubt"], 1, "{status}");
 
-    // The next session reads the event again, and parks it because of the pause. The sink is
-    // drained only once the earlier request is answered.
+    // The next session reads the event again, and parks it because of the pause. The receiver may
+    // still be processing the canceled request.
     allow_sessions(&fixture.database).await;
     fixture.database.wait_parked([1]).await;
-    fixture.billing.release_responses();
     let status = relay.wait_status("the drained sink", is_drained).await;
-    assert_eq!(status["paused"][0]["in_doubt"], 0, "{status}");
+    assert_eq!(status["paused"][0]["in_doubt"], 1, "{status}");
     assert_eq!(received_numbers(&fixture.billing), [1]);
+    fixture.billing.release_responses();
 
     fixture.database.insert("invoice", "a", 2).await;
     fixture.run("pgoutbox resume");
