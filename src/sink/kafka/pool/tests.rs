@@ -500,8 +500,6 @@ fn neither_idleness_nor_many_topics_shrink_the_pool_below_its_minimum() {
     assert_eq!(model.sizes, [6, 8, 3]);
 }
 
-/// During an outage, the relay withdraws the events in flight to park them. The pool sees the
-/// outage as `Replacement::Withdrawn`, a reason to replace its producers.
 #[test]
 fn an_abort_withdraws_only_events_that_are_still_in_flight_after_the_poll() {
     for is_acknowledged in [false, true] {
@@ -525,6 +523,8 @@ fn a_stop_gives_aborted_events_no_time_to_be_sent() {
     assert_eq!(model.pool.step(model.observed, model.now), Action::Run(Command::Stop(model.now)));
 }
 
+/// During an outage, the relay withdraws the events in flight to park them. The pool sees the
+/// outage as `Replacement::Withdrawn`, a reason to replace its producers.
 #[test]
 fn the_pool_restarts_at_its_minimum_after_an_outage() {
     let mut model = model_with_min_size(3);
