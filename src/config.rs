@@ -80,6 +80,7 @@ mod password;
 mod pattern;
 mod percent;
 mod postgres;
+mod previous_slot;
 mod rabbitmq;
 mod regexes;
 mod route;
@@ -162,6 +163,7 @@ pub(crate) use pattern::compile as compile_regex;
 pub use payload_schema::{AvroConfig, JsonSchemaConfig, RegistryConfig};
 pub(crate) use percent::{PercentError, percent_decode, percent_encode};
 pub use postgres::{Origin, PostgresConfig, ReceiptMode, SourceMode, WalBudget};
+pub use previous_slot::{BacklogHandling, PreviousSlot};
 pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};
 pub use route::RouteConfig;
 #[cfg(any(test, feature = "internals"))]

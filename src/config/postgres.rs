@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use super::field::{EIB, Field, Fields, MIB, PIB, parse_boolean};
 use super::password::parse_password_or_iam;
+use super::previous_slot::parse_previous_slot;
 use super::{
-    ConfigError, LogicalConfig, PasswordSource, RouteConfig, Secret, Sharding, SizeLimits,
-    TableConfig, TablePattern, TrialSource, logical, shard, table,
+    ConfigError, LogicalConfig, PasswordSource, PreviousSlot, RouteConfig, Secret, Sharding,
+    SizeLimits, TableConfig, TablePattern, TrialSource, logical, shard, table,
 };
 
 /// The upper limit of the setting `gather`, which is how long the WAL reader pauses to let a batch
@@ -22,7 +23,7 @@ const AUTO_BATCH_DELAY: Duration = Duration::from_millis(8);
 /// The lower limit of `poll_interval`. With a shorter interval, polling would keep a CPU busy.
 pub(super) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const KEYS: [&str; 22] = [
+const KEYS: [&str; 23] = [
     "url",
     "password",
     "password_command",
@@ -31,6 +32,7 @@ const KEYS: [&str; 22] = [
     "poll_interval",
     "slot",
     "publication",
+    "previous_slot",
     "shard",
     "origin",
     "large_transactions",
@@ -60,6 +62,7 @@ pub struct PostgresConfig {
     /// no slot, and the name only identifies the relay's state in `pgoutbox.relay`.
     pub slot: Option<String>,
     pub publication: String,
+    pub previous_slot: Option<PreviousSlot>,
     /// The shard that this process relays. `slot` and `publication` already have this shard's
     /// names.
     pub sharding: Sharding,
@@ -207,6 +210,7 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
             .read_or("poll_interval", "1s", |field| field.duration_at_least(MIN_POLL_INTERVAL))?,
         slot,
         publication,
+        previous_slot: fields.read("previous_slot", parse_previous_slot)?,
         origin: fields.read_or("origin", "any", |field| {
             field.choice(&[("any", Origin::Any), ("none", Origin::None)])
         })?,
@@ -252,8 +256,26 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
             "must be `halt` with `messages` or `origin: none`: a backfill has no logical messages, and cannot tell a row's origin",
         ));
     }
+    if let Some(requirement) = previous_slot_conflict(&source) {
+        return Err(fields.need("previous_slot")?.invalid(requirement));
+    }
 
     Ok(source.for_shard(source.sharding.own_shard))
+}
+
+/// Returns the requirement of the setting `previous_slot` that `source` violates, if any.
+fn previous_slot_conflict(source: &PostgresConfig) -> Option<&'static str> {
+    let previous = source.previous_slot.as_ref()?;
+    match &source.slot {
+        None => Some("requires `slot`"),
+        Some(slot) if *slot == previous.name => {
+            Some("must name another slot than `slot`: remove it to adopt that slot")
+        }
+        Some(_) if source.mode == SourceMode::Table => Some(
+            "requires `mode: wal`: finish the migration in that mode, and remove it before you switch",
+        ),
+        Some(_) => None,
+    }
 }
 
 fn validate_polling_mode(
@@ -355,7 +377,7 @@ impl PostgresConfig {
 }
 
 /// Parses a slot name, with the restrictions from "Replication Slots" in the PostgreSQL manual.
-fn parse_slot_name(field: &Field<'_>) -> Result<String, ConfigError> {
+pub(super) fn parse_slot_name(field: &Field<'_>) -> Result<String, ConfigError> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let requirement = "must be 1 to 63 lower-case letters, digits and `_`";
     field.valid_text(requirement, |slot| {

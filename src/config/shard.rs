@@ -135,6 +135,13 @@ impl PostgresConfig {
                     .into(),
             );
         }
+        if self.previous_slot.is_some() {
+            return Some(
+                "shards cannot be combined with `previous_slot`: finish the migration with one \
+                 relay, and remove that setting before you reshard"
+                    .into(),
+            );
+        }
         self.table_configs().find_map(|table| self.sharding.table_conflict(table))
     }
 }

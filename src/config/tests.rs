@@ -106,6 +106,21 @@ monitor: {interval: 1s}
 "#;
 
 #[test]
+fn a_previous_slot_needs_a_single_relay_with_another_slot() {
+    let previous_slot = "    previous_slot: {name: debezium, backlog: copy}\n";
+    let parse_with = |lines: &str| parse(&config_text(&format!("{previous_slot}{lines}"), ""));
+    for (lines, expected) in [
+        ("", "requires `slot`"),
+        ("    slot: debezium\n", "must name another slot"),
+        ("    slot: orders\n    mode: table\n", "requires `mode: wal`"),
+        ("    slot: orders\n    shard: {of: 2}\n", "cannot be combined with `previous_slot`"),
+    ] {
+        let error = parse_with(lines).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn every_key_is_read() {
     let config = parse(FULL_CONFIG).unwrap();
     assert_eq!(config.name, "orders");

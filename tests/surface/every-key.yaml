@@ -7,6 +7,7 @@ source:
     mode: wal
     slot: example
     publication: example
+    previous_slot: {name: debezium, backlog: copy}
     origin: none
     large_transactions: stream
     wal_budget: 2GiB

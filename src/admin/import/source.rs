@@ -2,7 +2,7 @@
 //! logical messages.
 //!
 //! The relay adopts Debezium's slot and publication if it can, so that it continues where the
-//! connector has stopped.
+//! connector has stopped. Otherwise `previous_slot` names that slot, whose backlog `init` keeps.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::database;
@@ -19,12 +19,30 @@ use crate::outbox::Role;
 /// The output plugin that pgoutbox requires. Debezium's default is `decoderbufs`.
 const PLUGIN: &str = "pgoutput";
 
+const DROP_ON_STOP_REASON: &str = "With `slot.drop.on.stop`, Debezium drops its slot when the \
+                                   connector stops or is reconfigured.";
+
+const KEEP_RUNNING_INSTRUCTION: &str = "Keep Debezium running until `init` has succeeded. Events \
+                                        that both send have the same ID.";
+
 /// The replication slot that the relay will use.
 #[derive(Debug)]
 pub(super) struct Slot {
-    name: ImportedValue,
-    /// Why the relay needs a new slot, or `None` if it can adopt Debezium's.
-    obstacle: Option<String>,
+    /// The name of Debezium's slot.
+    connector_slot: ImportedValue,
+    takeover: Takeover,
+}
+
+/// How the relay continues where Debezium stops.
+#[derive(Debug)]
+enum Takeover {
+    /// The relay adopts Debezium's slot and publication.
+    Adopt,
+    /// Debezium will drop its slot, so the relay gets a copy of it, and adopts the publication.
+    Copy,
+    /// The relay gets a new slot and publication, and Debezium delivers the earlier events.
+    /// `reason` is a sentence that says why.
+    NewSlot { reason: String },
 }
 
 impl Slot {
@@ -33,52 +51,84 @@ impl Slot {
     pub(super) fn of(connector: &DebeziumConnector, other_tables: &[String]) -> Self {
         let name =
             connector.get("slot.name").map(|setting| translate_value(&setting.value, "SLOT"));
-        let mut name =
+        let connector_slot =
             name.unwrap_or_else(|| ImportedValue { text: "debezium".to_owned(), notes: vec![] });
         let plugin = connector.get("plugin.name").map_or("decoderbufs", |it| it.value.as_str());
         let drop_on_stop = connector.first_of(&["slot.drop.on.stop", "slot.drop_on_stop"]);
-        let obstacle = if plugin != PLUGIN {
-            Some(format!(
+        let takeover = if plugin != PLUGIN {
+            let reason = format!(
                 "Debezium's slot uses the `{plugin}` plugin, but pgoutbox requires `{PLUGIN}`."
-            ))
+            );
+            Takeover::NewSlot { reason }
         } else if !other_tables.is_empty() {
-            Some(format!("Debezium still needs its slot for {}.", other_tables.join(", ")))
+            let reason = format!("Debezium still needs its slot for {}.", other_tables.join(", "));
+            Takeover::NewSlot { reason }
         } else if drop_on_stop.is_some_and(Setting::is_true) {
-            Some(
-                "With `slot.drop.on.stop`, Debezium drops its slot when the connector stops or is \
-                 reconfigured."
-                    .to_owned(),
-            )
+            Takeover::Copy
         } else {
-            None
+            Takeover::Adopt
         };
 
-        if let Some(obstacle) = &obstacle {
-            name.text.push_str("_pgoutbox");
+        let slot = Self { connector_slot, takeover };
+        if let Some(reason) = slot.reason_for_own_slot() {
             connector.record_assumption(format!(
-                "Debezium keeps sending the outbox until its slot has passed the start of the \
-                 relay's own slot, `{}`. {obstacle} See docs/debezium.md#using-a-new-slot.",
-                name.text
+                "Debezium keeps running unchanged until `pgoutbox init` has succeeded, because the \
+                 relay needs its own slot, `{}`. {reason} See docs/debezium.md#using-a-new-slot.",
+                slot.name()
             ));
         }
-        Self { name, obstacle }
+        slot
+    }
+
+    /// Returns the name of the relay's slot.
+    fn name(&self) -> String {
+        let connector_slot = &self.connector_slot.text;
+        match self.takeover {
+            Takeover::Adopt => connector_slot.clone(),
+            Takeover::Copy | Takeover::NewSlot { .. } => format!("{connector_slot}_pgoutbox"),
+        }
+    }
+
+    /// Returns a sentence that says why the relay cannot adopt Debezium's slot, or `None` if it
+    /// can.
+    fn reason_for_own_slot(&self) -> Option<&str> {
+        match &self.takeover {
+            Takeover::Adopt => None,
+            Takeover::Copy => Some(DROP_ON_STOP_REASON),
+            Takeover::NewSlot { reason } => Some(reason),
+        }
+    }
+
+    /// Returns the setting `previous_slot`, which an adopted slot does not need.
+    fn previous_slot(&self) -> Option<Mapping> {
+        let backlog = match self.takeover {
+            Takeover::Adopt => return None,
+            Takeover::Copy => "copy",
+            Takeover::NewSlot { .. } => "wait",
+        };
+        let mut previous_slot = Mapping::of("name", self.connector_slot.text.as_str());
+        previous_slot.set("backlog", backlog);
+        Some(previous_slot)
     }
 
     /// Explains how to switch from Debezium, and what `pgoutbox init` will do with the slot.
     pub(super) fn migration_instructions(&self) -> String {
-        let slot = &self.name.text;
-        if let Some(obstacle) = &self.obstacle {
-            return format!(
-                "{obstacle} `pgoutbox init` therefore creates the slot `{slot}`. Run it while \
-                 Debezium is running, and stop Debezium only after its slot has passed the new \
-                 slot's position. Events written in between are delivered twice with the same ID."
-            );
+        let slot = self.name();
+        match &self.takeover {
+            Takeover::Adopt => format!(
+                "Stop the connector first. `pgoutbox init` then adopts its slot `{slot}` and its \
+                 publication at Debezium's confirmed position, with no snapshot and no gap. Events \
+                 that Debezium sent after that position are redelivered with the same ID."
+            ),
+            Takeover::Copy => format!(
+                "{DROP_ON_STOP_REASON} `pgoutbox init` therefore copies it to `{slot}`, and adopts \
+                 its publication. {KEEP_RUNNING_INSTRUCTION}"
+            ),
+            Takeover::NewSlot { reason } => format!(
+                "{reason} `pgoutbox init` therefore creates the slot `{slot}`, and waits until \
+                 Debezium has delivered all earlier events. {KEEP_RUNNING_INSTRUCTION}"
+            ),
         }
-        format!(
-            "Stop the connector first. `pgoutbox init` then adopts its slot `{slot}` and its \
-             publication at Debezium's confirmed position, with no snapshot and no gap. Events \
-             that Debezium sent after that position are redelivered with the same ID."
-        )
     }
 }
 
@@ -97,12 +147,16 @@ pub(super) fn postgres(
         postgres.set_with_comments(password.notes, "password", password.text);
     }
 
-    postgres.set_with_comments(slot.name.notes.clone(), "slot", slot.name.text.as_str());
+    postgres.set_with_comments(slot.connector_slot.notes.clone(), "slot", slot.name());
+    if let Some(previous_slot) = slot.previous_slot() {
+        postgres.set("previous_slot", previous_slot);
+    }
     // The option is looked up even if it is not needed, so that it is not reported as unused.
     let publication =
         connector.get("publication.name").map(|it| translate_value(&it.value, "PUBLICATION"));
-    // Debezium's publication is adopted only together with its slot.
-    if slot.obstacle.is_none() {
+    // Debezium's publication is adopted only together with its slot, or with a copy of that, which
+    // could not be decoded with a younger publication.
+    if matches!(slot.takeover, Takeover::Adopt | Takeover::Copy) {
         let default = || ImportedValue { text: "dbz_publication".to_owned(), notes: vec![] };
         let publication = publication.unwrap_or_else(default);
         postgres.set_with_comments(publication.notes, "publication", publication.text);

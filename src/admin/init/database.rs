@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `state`, `receipts`, `schedule` | Create the tables for the relay's state, for receipts, and for scheduled events |
 //! | `register` | Creates a relay's stored state and its slot, and adds newly configured tables to that state |
+//! | `previous_slot` | Keeps the backlog of the connector that a new relay replaces, by copying its slot or waiting for it |
 //! | `set` | Creates the stored states and the slots of a set of shards. `reshard` uses it through [`prepare_pending_shards`] |
 //! | `existing` | Decides whether the rows that a table already has are backfilled or skipped |
 //! | `ownership` | Decides who owns the stored state if a trial and a regular relay have the same name |
@@ -24,6 +25,7 @@ mod polling;
 mod existing;
 mod ownership;
 mod register;
+mod previous_slot;
 mod partitions;
 mod set;
 
@@ -90,6 +92,7 @@ pub(super) async fn run_steps(
             .report("deferred", "these shards wait for `reshard`, which creates what they need");
     }
 
+    init.check_previous_slot().await?;
     init.warn_of_subscribers().await?;
     init.ensure_outbox_tables().await?;
     if options.create_table {

@@ -71,6 +71,7 @@ pub async fn check(
             }
             let (decided, failure) =
                 decide_start(context, name, slot.as_ref(), view.as_ref()).await?;
+            let failure = failure.or_else(|| unfinished_takeover_failure(context, name, &decided));
             *decision = Some(decided);
             failure
         }
@@ -156,6 +157,25 @@ pub async fn decide_start(
         _ => unusable_slot_failure(context, name, found, view).await?,
     };
     Ok((decision, start_failure))
+}
+
+/// Returns a failure if the relay would adopt its slot although it has a previous slot. Only `init`
+/// may do that, because it first makes sure that the previous slot's backlog is not skipped.
+fn unfinished_takeover_failure(
+    context: &Context<'_>,
+    name: &str,
+    decision: &Decision,
+) -> Option<Failure> {
+    let previous = context.config.source.previous_slot.as_ref()?;
+    if !matches!(decision, Decision::Adopt) {
+        return None;
+    }
+    let message = format!(
+        "slot `{name}` has no relay state, because `init` has not finished taking over from slot `{}`",
+        previous.name
+    );
+    let fix = format!("keep that slot's connector running until `{INIT} --url ADMIN` succeeds");
+    Some(Failure::fixable(message).fix(fix))
 }
 
 /// Converts a gap into a finding: a warning if an operator must act, and otherwise `ok`.

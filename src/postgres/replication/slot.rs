@@ -1,4 +1,4 @@
-//! Describes, creates and drops replication slots.
+//! Describes, creates, copies and drops replication slots.
 //!
 //! Creating a slot waits for every transaction that is open at that moment, so [`waited_for`] finds
 //! and logs those transactions meanwhile.
@@ -12,6 +12,7 @@
 //! without storing their receipts.
 
 mod waited_for;
+mod copy;
 
 use std::fmt;
 use std::pin::pin;
@@ -22,6 +23,7 @@ use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, interval_at, sleep};
 
+pub use self::copy::{copy, enable_failover, supports_failover};
 use self::waited_for::{SlotCreationBlocker, creation_timeout_failure, find_and_log_blockers};
 use super::Connection;
 use super::quote::literal;

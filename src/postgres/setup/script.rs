@@ -8,7 +8,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::statements::{
     NOTIFY_FUNCTION_SQL, grants, partition_functions_sql, partition_grants, table_sql,
 };
-use crate::config::{Config, PostgresConfig, SourceMode, TableConfig};
+use crate::config::{BacklogHandling, Config, PostgresConfig, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::jobs::retention::PARTITION_DAYS_AHEAD;
 use crate::postgres::jobs::schedule::ScheduleTable;
@@ -76,7 +76,12 @@ pub fn script(
         return script + &polling_setup_sql(config, settings, options);
     }
 
-    script.push_str(&create_publication_sql(source));
+    // A copied slot needs the publication of its original, because a new one cannot decode its
+    // backlog.
+    let previous_slot = source.previous_slot.as_ref();
+    if previous_slot.is_none_or(|previous| previous.backlog != BacklogHandling::Copy) {
+        script.push_str(&create_publication_sql(source));
+    }
     for pattern in &source.patterns {
         script.push_str(&comment(&format!(
             "For each table that matches `{}`, run in one transaction: ALTER PUBLICATION {} ADD TABLE …;",
@@ -114,7 +119,13 @@ pub fn script(
     }
     script.push_str("\nCOMMIT;\n");
 
-    if let Some(slot) = &source.slot {
+    if let Some(previous) = previous_slot {
+        script.push('\n');
+        script.push_str(&comment(&format!(
+            "Now run `pgoutbox init` as the relay's role. It creates the slot, and keeps the backlog of slot `{}`.",
+            previous.name
+        )));
+    } else if let Some(slot) = &source.slot {
         // A timeout that is rounded down to zero would be disabled.
         let seconds = options.timeout.as_secs().max(1);
         let publication = literal(&source.publication);

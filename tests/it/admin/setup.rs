@@ -9,6 +9,7 @@
 //!   the wrong relay.
 //! - `migration` covers the SQL that `init` prints for an application's schema migration tool.
 //! - `parked_readers` covers the warning about roles that can read another relay's parked events.
+//! - `previous_slot` covers the backlog of a Debezium connector whose slot is not adopted.
 //! - `refusal` covers the servers, roles and slots that the commands refuse as unsuitable.
 //! - `subscribers` covers the warning about logical subscribers that lack the relay's tables.
 
@@ -27,6 +28,7 @@ mod mistakes;
 mod init;
 mod interrupted_init;
 mod parked_readers;
+mod previous_slot;
 mod publication;
 mod migration;
 mod quoting;

@@ -269,15 +269,25 @@ fn a_password_in_the_host_name_is_not_printed() {
 }
 
 #[test]
-fn a_slot_that_debezium_drops_on_stop_is_not_adopted() {
+fn a_slot_that_debezium_drops_on_stop_is_copied() {
     for option in ["slot.drop.on.stop", "slot.drop_on_stop"] {
         let output = import_output(&[(option, "true")]);
         assert_contains(&output, "slot: debezium_pgoutbox\n");
-        assert!(!output.contains("publication: "), "{output}");
-        assert_contains(&output, "  - Debezium keeps sending the outbox until its slot has passed");
+        assert_contains(&output, "previous_slot: {name: debezium, backlog: copy}\n");
+        assert_contains(&output, "publication: dbz_publication\n");
+        assert_contains(&output, "  - Debezium keeps running unchanged until `pgoutbox init`");
 
-        assert_contains(&import_output(&[(option, "false")]), "slot: debezium\n");
+        let output = import_output(&[(option, "false")]);
+        assert_contains(&output, "slot: debezium\n");
+        assert!(!output.contains("previous_slot"), "{output}");
     }
+}
+
+#[test]
+fn a_slot_with_another_plugin_is_awaited_even_if_debezium_drops_it() {
+    let output = import_output(&[("plugin.name", "decoderbufs"), ("slot.drop.on.stop", "true")]);
+    assert_contains(&output, "previous_slot: {name: debezium, backlog: wait}\n");
+    assert!(!output.contains("publication: "), "{output}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub(super) enum StartingPoint {
     /// slot's backlog is unknown, so no row counts as processed until that has been streamed.
     ExistingSlot {
         position: Lsn,
-        /// Whether an earlier `init` created the slot. Otherwise it is another client's, which the
+        /// Whether `init` created the slot. Otherwise it is another client's, which the
         /// relay *adopts*.
         is_own: bool,
     },
@@ -186,6 +186,7 @@ impl Init<'_> {
         if StoredState::read(session, name).await?.is_none() {
             // An interrupted or concurrent `init` may still be creating the slot.
             slot::wait_until_created(session, name, self.options.timeout).await?;
+            self.take_over_from_previous_slot(name).await?;
         }
         let existing_slot = slot::describe(session, name).await?;
         let view = self.context.view().await?;
@@ -225,10 +226,7 @@ impl Init<'_> {
                 let start = StartingPoint::ExistingSlot { position: confirmed_position, is_own };
                 self.create_state(name, &existing, start).await?;
                 if is_own {
-                    self.report(
-                        "created",
-                        &format!("relay state for slot {name}, which an earlier `init` created"),
-                    )
+                    self.report("created", &format!("relay state for slot {name}"))
                 } else {
                     self.report("adopted", &format!("slot {name}"))
                 }
@@ -320,7 +318,11 @@ impl Init<'_> {
 
     /// Creates the slot as the administrator, or as the relay's role if only that may manage slots.
     /// Returns its position.
-    async fn create_slot(&mut self, name: &str, record_sql: Option<&str>) -> Result<Lsn, Failure> {
+    pub(super) async fn create_slot(
+        &mut self,
+        name: &str,
+        record_sql: Option<&str>,
+    ) -> Result<Lsn, Failure> {
         let admin = client::connect(self.admin, APPLICATION_NAME).await?;
         let relay =
             connection::open_for_slots(&admin, self.context.settings, APPLICATION_NAME).await?;
