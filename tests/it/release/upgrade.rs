@@ -3,7 +3,8 @@
 //!
 //! The module `live` runs the released binaries (`make test-upgrade`). The module `stored` needs
 //! neither those binaries nor git history. It starts from the schema and state that each release
-//! wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
+//! wrote, which `dev/test-upgrade record` saves in `tests/upgrade`. The module `cassandra` does the
+//! same for a Cassandra source.
 //!
 //! A `Deployment` is the database, topics and configuration on which a release and the current
 //! binary take turns. `install_release` starts the release, and lets it process the *seed*, a fixed
@@ -20,6 +21,7 @@
 //! | `release` | Describes each release and its features |
 //! | `unfinished_work` | Makes a release leave an incomplete key and a parked dead letter, and checks that the upgrade finishes both |
 //! | `renamed_key` | Makes a release store a column history with a rename, and checks that the upgrade keeps it |
+//! | `stored_schedule` | Makes a release leave scheduled events, and checks that the current binary delivers each when it is due |
 //! | `deployment` | Provides the environment in which a released binary and the current one run in turn |
 //! | `stored_pause` | Makes a release leave a pause, and checks that the current binary obeys it |
 //! | `fixture` | Saves the schema and state of a stopped release as SQL, and loads them into another server |
@@ -29,10 +31,12 @@
 mod release;
 mod unfinished_work;
 mod renamed_key;
+mod stored_schedule;
 mod deployment;
 mod stored_pause;
 mod fixture;
 mod scenario;
 mod live;
 mod stored;
+mod cassandra;
 mod record;

@@ -11,8 +11,8 @@ use tokio::task::block_in_place;
 use tokio_postgres::error::SqlState;
 
 use super::release::{Mode, Release};
-use super::renamed_key;
 use super::unfinished_work::{self, UnfinishedWork};
+use super::{renamed_key, stored_schedule};
 use crate::checker::{Event, History, Report, Workload, judge_topics, read_all_committed};
 use crate::support::{
     Cluster, Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers, list_parked,
@@ -40,6 +40,10 @@ pub(super) struct Deployment {
     /// Whether the configuration has an old name for the key column, which only the column history
     /// explains.
     pub(super) has_renamed_key: bool,
+    /// Whether the outbox has a schedule table, in which the release leaves events.
+    pub(super) has_schedule: bool,
+    /// The number of shards, which is 1 for an ordinary relay.
+    pub(super) shards: u16,
 }
 
 impl Deployment {
@@ -65,13 +69,29 @@ impl Deployment {
             current_settings: current,
             unfinished_work: None,
             has_renamed_key: false,
+            has_schedule: false,
+            shards: 1,
         }
+    }
+
+    /// Creates a deployment with everything that the fixture of `release` has for this `mode` and
+    /// number of `shards`.
+    pub(super) async fn for_fixture(
+        server: Server,
+        release: Release,
+        mode: Mode,
+        shards: u16,
+        work: UnfinishedWork,
+    ) -> Self {
+        let deployment = Self::new(server, release, mode).await;
+        let deployment = deployment.with_unfinished_work(work).with_schedule();
+        if shards == 1 { deployment.with_renamed_key() } else { deployment.with_shards(shards) }
     }
 
     /// Adds the events and routes of `work`, which make the release leave an incomplete key and a
     /// parked dead letter behind. This does nothing for a release that is too old to store
     /// those.
-    pub(super) fn with_unfinished_work(mut self, work: UnfinishedWork) -> Self {
+    fn with_unfinished_work(mut self, work: UnfinishedWork) -> Self {
         if self.release.has_incomplete_keys() {
             self.current_settings = work.add_sink_and_routes(self.current_settings);
             self.unfinished_work = Some(work);
@@ -81,12 +101,37 @@ impl Deployment {
 
     /// Configures the key column under an old name. [`Self::install_release`] then renames the
     /// column while the release runs. This does nothing for a release that has no column history.
-    pub(super) fn with_renamed_key(mut self) -> Self {
+    fn with_renamed_key(mut self) -> Self {
         if self.release.has_column_history() {
             self.current_settings = renamed_key::configure_old_name(self.current_settings);
             self.has_renamed_key = true;
         }
         self
+    }
+
+    /// Gives the outbox a schedule table, unless the release's fixtures have none.
+    fn with_schedule(mut self) -> Self {
+        if self.release.has_full_fixtures() {
+            self.current_settings = stored_schedule::configure(self.current_settings);
+            self.has_schedule = true;
+        }
+        self
+    }
+
+    fn with_shards(mut self, count: u16) -> Self {
+        self.current_settings = self.current_settings.with_shards(count);
+        self.shards = count;
+        self
+    }
+
+    /// Returns the name of each shard's slot, which is also that of its publication and of its row
+    /// in `pgoutbox.relay`.
+    pub(super) fn slot_names(&self) -> Vec<String> {
+        let name = self.database.name();
+        match self.shards {
+            1 => vec![name.to_owned()],
+            count => (0..count).map(|index| format!("{name}_{index}of{count}")).collect(),
+        }
     }
 
     /// Returns the SQL that inserts the seed in one transaction.
@@ -104,25 +149,29 @@ impl Deployment {
         settings
     }
 
-    /// Sets the database up with the released binary, and returns its running relay once that has
+    /// Sets the database up with the released binary, and returns its running relays once they have
     /// processed the seed.
-    pub(super) async fn install_release(&self) -> Relay {
+    pub(super) async fn install_release(&self) -> Vec<Relay> {
         let settings = self.released_settings();
         // The table is always created with the default column names.
+        let mut init_settings = renamed_key::configure_default_names(settings.clone());
+        if self.has_schedule {
+            init_settings = stored_schedule::configure(init_settings);
+        }
         run_successfully(
-            &renamed_key::configure_default_names(settings.clone()),
+            &init_settings,
             "init",
             &["--url", &self.database.admin_url(), "--create-table"],
         );
         // The relay accepts either name for the event type column, but the seed and the workloads
         // insert into `type`.
-        self.database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
+        self.alter_tables("RENAME event_type TO type").await;
         if self.has_renamed_key {
-            self.database.sql().run(renamed_key::USE_OLD_NAME_SQL).await;
+            self.alter_tables(renamed_key::USE_OLD_NAME).await;
         }
-        let relay = Relay::streaming(&settings).await;
+        let relays = self.start(&settings).await;
         if self.has_renamed_key {
-            self.database.sql().run(renamed_key::USE_NEW_NAME_SQL).await;
+            self.alter_tables(renamed_key::USE_NEW_NAME).await;
         }
         self.database.sql().run(&self.seed_sql()).await;
 
@@ -143,37 +192,67 @@ impl Deployment {
         if self.unfinished_work.is_some() {
             UnfinishedWork::make_key_incomplete(&settings);
         }
-        relay
+        if self.has_schedule {
+            stored_schedule::create_events(&self.database).await;
+        }
+        relays
     }
 
-    /// Stops the released relay. If the release supports resends, this first starts resending the
+    /// Applies an `action` of `ALTER TABLE` to the outbox and its schedule table in one
+    /// transaction.
+    async fn alter_tables(&self, action: &str) {
+        let mut sql = format!("ALTER TABLE outbox {action}");
+        if self.has_schedule {
+            sql += &format!("; ALTER TABLE {} {action}", stored_schedule::TABLE);
+        }
+        self.database.sql().run(&sql).await;
+    }
+
+    /// Starts a relay for each shard, and waits until all of them stream.
+    pub(super) async fn start(&self, settings: &Settings) -> Vec<Relay> {
+        let mut relays: Vec<_> = match self.shards {
+            1 => vec![Relay::start(settings)],
+            count => (0..count).map(|index| Relay::start_shard(settings, index)).collect(),
+        };
+        for relay in &mut relays {
+            relay.wait_state("streaming").await;
+        }
+        relays
+    }
+
+    /// Returns a query for the aggregate `expression` over each shard's row of `pgoutbox.relay`.
+    fn shard_rows_query(&self, expression: &str) -> String {
+        let slots = self.slot_names().join("', '");
+        format!("SELECT {expression} FROM pgoutbox.relay WHERE slot IN ('{slots}')")
+    }
+
+    /// Stops the released relays. If the release supports resends, this first starts resending the
     /// shipments at `rate` events per second, so that the stop interrupts that resend.
-    pub(super) async fn stop_release_during_resend(&self, relay: Relay, rate: &str) {
+    pub(super) async fn stop_release_during_resend(&self, relays: Vec<Relay>, rate: &str) {
         if !self.release.parks_and_resends() {
-            return stop_cleanly(relay).await;
+            return stop_cleanly(relays).await;
         }
 
         let arguments = ["--aggregate-type", "shipment", "--rate", rate, "--no-wait"];
         run_successfully(&self.released_settings(), "resend", &arguments);
-        self.wait_until_true("SELECT bool_or((resend->>'sent')::int > 0) FROM pgoutbox.relay")
-            .await;
-        stop_cleanly(relay).await;
+        let has_begun = self.shard_rows_query("bool_and(coalesce((resend->>'sent')::int, 0) > 0)");
+        self.wait_until_true(&has_begun).await;
+        stop_cleanly(relays).await;
 
-        let unfinished = format!(
-            "SELECT bool_or((resend->>'sent')::int < {SEEDED_SHIPMENTS}) FROM pgoutbox.relay"
-        );
+        let unfinished =
+            self.shard_rows_query(&format!("sum((resend->>'sent')::int) < {SEEDED_SHIPMENTS}"));
         let is_unfinished = self.database.sql().value(&unfinished).await.unwrap();
         assert_eq!(is_unfinished, "t", "the resend ended before the stop could interrupt it");
     }
 
     /// Starts the current binary, after checking that its role cannot migrate the schema.
-    pub(super) async fn start_current(&self) -> Relay {
+    pub(super) async fn start_current(&self) -> Vec<Relay> {
         let role = Cluster::new(&self.database.relay_url()).connect(self.database.name()).await;
         for ddl in ["CREATE TABLE pgoutbox.probe ()", "ALTER TABLE pgoutbox.relay ADD probe int"] {
             let error = role.try_run(ddl).await.unwrap_err();
             assert_eq!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE));
         }
-        Relay::streaming(&self.current_settings).await
+        self.start(&self.current_settings).await
     }
 
     /// Runs the current binary's `init` as the administrator.
@@ -189,13 +268,19 @@ impl Deployment {
 
     /// Returns the history of the seed, numbered so that its events precede those of any workload.
     pub(super) async fn seed_history(&self) -> History {
+        self.history_of("outbox WHERE type = 'seeded'").await
+    }
+
+    /// Returns the history of the `rows`, which are a table with a `WHERE` clause. Within a key,
+    /// the events are in the order of their IDs.
+    pub(super) async fn history_of(&self, rows: &str) -> History {
         // The last column is `Event::n`, an event's position within its key. A workload uses
-        // positive positions, so the seeded events of each key get …, -2, -1, 0.
-        let query = "SELECT id, aggregate_type, aggregate_id, type, payload,
+        // positive positions, so these events of each key get …, -2, -1, 0.
+        let query = format!("SELECT id, aggregate_type, aggregate_id, type, payload,
                        1 - row_number() OVER (PARTITION BY aggregate_type, aggregate_id ORDER BY id DESC)
-                     FROM outbox WHERE type = 'seeded'";
+                     FROM {rows}");
         let mut history = History::default();
-        history.commit(self.database.sql().rows(query).await.into_iter().map(|row| {
+        history.commit(self.database.sql().rows(&query).await.into_iter().map(|row| {
             let row: [Option<String>; 6] = row.try_into().unwrap();
             let [id, aggregate_type, aggregate_id, event_type, payload, n] =
                 row.map(Option::unwrap);
@@ -238,8 +323,8 @@ impl Deployment {
         // already have delivered the events.
         run_parked(&self.current_settings, &["retry", "--all"]);
         self.wait_until_true("SELECT count(*) = 0 FROM pgoutbox.parked").await;
-        // The relay's slot has the name of the test's database.
-        self.wait_until_true("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay WHERE slot = current_database()").await;
+        let has_ended = self.shard_rows_query("bool_and(resend->>'ended_at' IS NOT NULL)");
+        self.wait_until_true(&has_ended).await;
     }
 
     /// Checks that Kafka has the events of `history`, in order, and no others except resent ones.
@@ -294,9 +379,11 @@ impl Deployment {
     }
 }
 
-/// Terminates the relay, and asserts that it exits successfully.
-pub(super) async fn stop_cleanly(mut relay: Relay) {
-    assert_eq!(relay.terminate().await.code(), Some(0));
+/// Terminates the relays, and asserts that they exit successfully.
+pub(super) async fn stop_cleanly(relays: Vec<Relay>) {
+    for mut relay in relays {
+        assert_eq!(relay.terminate().await.code(), Some(0));
+    }
 }
 
 /// Runs a `pgoutbox` command, and asserts that it succeeds.
@@ -317,6 +404,6 @@ pub(super) fn traced_state(settings: &Settings, id: &str) -> Value {
     json_output(settings, "trace", &[id])["events"][0]["state"].take()
 }
 
-fn is_resent(record: &Record) -> bool {
+pub(super) fn is_resent(record: &Record) -> bool {
     record.header("pgoutbox-resent").is_some()
 }

@@ -6,6 +6,7 @@
 //! Server-specific values are stored as placeholders:
 //!
 //! - `${lsn:N}` is N bytes from the slot's position, or from the end of the WAL if the relay polls.
+//!   With shards, it refers to the furthest slot, and all slots are loaded at the same position.
 //! - `${before_seed}` and `${after_seed}` are snapshots that see none or all of the seeded events.
 //! - `${before_seed_xid}` and `${after_seed_xid}` are the `xmax` of those two snapshots.
 //! - `${writer}` is the ID of the transaction that loads the state. Version 2 of the state format
@@ -23,8 +24,12 @@ use regex::{Captures, NoExpand, Regex};
 use uuid::Uuid;
 
 use super::deployment::Deployment;
-use super::release::{Mode, Release};
+use super::release::Mode;
+use super::stored_schedule;
 use crate::support::{Database, Server, run_to_end};
+
+/// The number of shards in the fixtures that have several.
+pub(super) const SHARDS: u16 = 2;
 
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
 /// Separates the schema from the relay's state in a fixture file.
@@ -40,10 +45,13 @@ const SEEDED_AT: &str = "now() - interval '2 days'";
 /// the counter that a polling relay uses in place of an LSN, which is the same on every server.
 const FIRST_LSN: u64 = 1 << 24;
 
-/// Writes the fixture file for the deployment's release and mode.
+/// Writes the fixture file for the deployment's release, mode and number of shards.
 pub(super) async fn save(deployment: &Deployment, server: Server) {
     let database = &deployment.database;
-    let schema = dump_schema(database, server).replace(database.name(), "${name}");
+    let mut schema = dump_schema(database, server).replace(database.name(), "${name}");
+    if deployment.has_schedule {
+        schema = with_dropped_schedule_columns(database, &schema).await;
+    }
     let state = with_placeholders(deployment, dump_state(database).await).await;
     let resent = serde_json::to_string(&deployment.resent_shipments().await).unwrap();
     fs::write(
@@ -71,20 +79,27 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     sql.run(&deployment.seed_sql().replace(SEEDED_AT, &seeded_at)).await;
     let after = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     if deployment.mode == Mode::Wal {
-        sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
+        create_slots(deployment).await;
     }
 
     // Determine this server's value for each placeholder.
     let yesterday = sql.value("SELECT current_date - 1").await.unwrap();
     let mut values = server_identifiers(deployment).await;
     let xmax = |snapshot: &str| snapshot.split(':').nth(1).unwrap().to_owned();
-    values.extend([("before_seed_xid", xmax(&before)), ("after_seed_xid", xmax(&after))]);
-    values.extend([("before_seed", before), ("after_seed", after), ("yesterday", yesterday)]);
+    for (name, value) in [
+        ("before_seed_xid", xmax(&before)),
+        ("after_seed_xid", xmax(&after)),
+        ("before_seed", before),
+        ("after_seed", after),
+        ("yesterday", yesterday),
+    ] {
+        values.insert(name.to_owned(), value);
+    }
     let base = base_lsn(&deployment.database).await;
 
     // Insert the state in the transaction that it names as its writer.
     sql.run("BEGIN").await;
-    values.insert("writer", sql.value("SELECT pg_current_xact_id()").await.unwrap());
+    values.insert("writer".to_owned(), sql.value("SELECT pg_current_xact_id()").await.unwrap());
     let state = regex(r"\$\{(.+?)\}").replace_all(state, |found: &Captures<'_>| {
         match found[1].strip_prefix("lsn:") {
             Some(offset) => {
@@ -97,12 +112,43 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     serde_json::from_str(resent).unwrap()
 }
 
+/// Creates the slot of each shard. All of them get the same position.
+async fn create_slots(deployment: &Deployment) {
+    let sql = deployment.database.sql();
+    let names = deployment.slot_names();
+    let (first, others) = names.split_first().unwrap();
+    sql.run(&format!("SELECT pg_create_logical_replication_slot('{first}', 'pgoutput')")).await;
+    for other in others {
+        sql.run(&format!("SELECT pg_copy_logical_replication_slot('{first}', '{other}')")).await;
+    }
+}
+
 fn dump_schema(database: &Database, server: Server) -> String {
     let mut pg_dump = Command::new(server.programs().join("pg_dump"));
     let dump = run_to_end(pg_dump.args(["--schema-only", "--no-owner", &database.admin_url()]));
     // Remove empty lines, comments, psql meta-commands and session settings.
     let noise = regex(r"(?m)^((--|\\|SET |SELECT pg_catalog\.set_config).*)?\n");
     noise.replace_all(&dump, "").into_owned()
+}
+
+/// Adds the schedule table's dropped columns to the dumped `schema`, and drops them again at its
+/// end. A dump omits them, which would change the column numbers that the state refers to.
+async fn with_dropped_schedule_columns(database: &Database, schema: &str) -> String {
+    let table = stored_schedule::TABLE;
+    let mut lines: Vec<_> = schema.lines().map(str::to_owned).collect();
+    // Each column has one line after this one.
+    let heading = format!("CREATE TABLE {table} (");
+    let heading_index = lines.iter().position(|line| *line == heading).unwrap();
+
+    let query = format!(
+        "SELECT attnum FROM pg_attribute WHERE attrelid = '{table}'::regclass AND attisdropped ORDER BY 1"
+    );
+    for row in database.sql().rows(&query).await {
+        let number: usize = row[0].as_ref().unwrap().parse().unwrap();
+        lines.insert(heading_index + number, format!("    dropped_{number} integer,"));
+        lines.push(format!("ALTER TABLE {table} DROP dropped_{number};"));
+    }
+    lines.join("\n") + "\n"
 }
 
 /// Returns an `INSERT` statement for each table in the schema `pgoutbox`, which restores its
@@ -195,10 +241,12 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
 }
 
 /// Returns the names, OIDs and transaction IDs of this deployment, by placeholder name.
-async fn server_identifiers(deployment: &Deployment) -> BTreeMap<&'static str, String> {
+async fn server_identifiers(deployment: &Deployment) -> BTreeMap<String, String> {
+    let sql = deployment.database.sql();
+    let schedule = format!("to_regclass('{}')", stored_schedule::TABLE);
     let mut values = BTreeMap::from([
-        ("topics", deployment.topics.prefix().to_owned()),
-        ("brokers", deployment.topics.brokers().to_owned()),
+        ("topics".to_owned(), deployment.topics.prefix().to_owned()),
+        ("brokers".to_owned(), deployment.topics.brokers().to_owned()),
     ]);
     for (name, query) in [
         ("name", "SELECT current_database()"),
@@ -206,28 +254,51 @@ async fn server_identifiers(deployment: &Deployment) -> BTreeMap<&'static str, S
         ("seed_xid", "SELECT xid FROM outbox LIMIT 1"),
         ("outbox_oid", "SELECT 'outbox'::regclass::oid"),
         ("relay_oid", "SELECT 'pgoutbox.relay'::regclass::oid"),
-        ("publication_oid", "SELECT oid FROM pg_publication"),
-        ("publication_xmin", "SELECT xmin FROM pg_publication"),
-        ("publication_rel_oid", "SELECT oid FROM pg_publication_rel"),
+        ("schedule_oid", &format!("SELECT {schedule}::oid")),
+        ("schedule_file", &format!("SELECT pg_relation_filenode({schedule})")),
     ] {
-        // A polling relay has no publication, so some queries may return no row.
-        if let Some(value) = deployment.database.sql().value(query).await {
-            values.insert(name, value);
+        // Not every deployment has a schedule table.
+        if let Some(value) = sql.value(query).await {
+            values.insert(name.to_owned(), value);
+        }
+    }
+
+    for (index, slot) in deployment.slot_names().into_iter().enumerate() {
+        let query = format!(
+            "SELECT publication.oid, publication.xmin, member.oid FROM pg_publication AS publication
+             JOIN pg_publication_rel AS member ON prpubid = publication.oid WHERE pubname = '{slot}'"
+        );
+        // The names of a shard's placeholders end with its index.
+        let mut suffix = String::new();
+        if deployment.shards > 1 {
+            suffix = format!("_{index}");
+            values.insert(format!("slot{suffix}"), slot);
+        }
+        // A polling relay has no publication.
+        let Some(row) = sql.rows(&query).await.pop() else { continue };
+        let names = ["publication_oid", "publication_xmin", "publication_rel_oid"];
+        for (name, value) in names.into_iter().zip(row) {
+            values.insert(format!("{name}{suffix}"), value.unwrap());
         }
     }
     values
 }
 
-/// Returns the LSN that `${lsn:N}` is relative to: the slot's confirmed position, or without a slot
-/// the end of the WAL.
+/// Returns the LSN that `${lsn:N}` is relative to: the furthest confirmed position of a slot, or
+/// without a slot the end of the WAL.
 async fn base_lsn(database: &Database) -> u64 {
-    database.confirmed().await.unwrap_or(database.wal_end().await).as_u64()
+    // A tagged position is one byte short of a multiple of 8, and that byte is added back.
+    let query =
+        "SELECT coalesce(max(confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int),
+                                 pg_current_wal_lsn())
+                 FROM pg_replication_slots WHERE database = current_database()";
+    database.sql().lsn(query).await.as_u64()
 }
 
 fn fixture_path(deployment: &Deployment) -> String {
-    let Release(commit) = deployment.release;
     let mode = deployment.mode.name();
-    format!("{}/tests/upgrade/{commit}-{mode}.sql", env!("CARGO_MANIFEST_DIR"))
+    let variant = if deployment.shards > 1 { "-shards" } else { "" };
+    deployment.release.fixture_path(&format!("{mode}{variant}.sql"))
 }
 
 fn regex(pattern: &str) -> Regex {

@@ -75,39 +75,39 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     // server runs without that, so use the oldest.
     let deployment = Deployment::new(Server::Oldest, release, mode).await;
     let database = &deployment.database;
-    let relay = deployment.install_release().await;
+    let relays = deployment.install_release().await;
     let mut history = deployment.seed_history().await;
     let load = Workload { types: &["order"], ..Workload::endless() }.start(database).await;
     let resends_per_second = "3";
-    deployment.stop_release_during_resend(relay, resends_per_second).await;
+    deployment.stop_release_during_resend(relays, resends_per_second).await;
 
     eprintln!("replacing only the binary");
     history.merge(Deployment::workload(100).run(database).await);
-    let relay = deployment.start_current().await;
+    let relays = deployment.start_current().await;
     deployment.wait_until_settled(&history).await;
 
     eprintln!("migrating beside the running relay");
     deployment.migrate();
     history.merge(Deployment::workload(20).run(database).await);
     deployment.wait_until_settled(&history).await;
-    stop_cleanly(relay).await;
+    stop_cleanly(relays).await;
 
     eprintln!("restarting on the migrated schema");
     history.merge(Deployment::workload(20).run(database).await);
-    let relay = deployment.start_current().await;
+    let relays = deployment.start_current().await;
     deployment.wait_until_settled(&history).await;
-    stop_cleanly(relay).await;
+    stop_cleanly(relays).await;
     assert_audit_passes(&deployment);
 
     eprintln!("rolling back");
     history.merge(Deployment::workload(100).run(database).await);
-    let relay = Relay::streaming(&deployment.released_settings()).await;
+    let relays = deployment.start(&deployment.released_settings()).await;
     deployment.wait_until_settled(&history).await;
-    stop_cleanly(relay).await;
+    stop_cleanly(relays).await;
 
     eprintln!("upgrading again");
     history.merge(Deployment::workload(20).run(database).await);
-    let relay = deployment.start_current().await;
+    let relays = deployment.start_current().await;
     deployment.drain_parked_and_resend().await;
     history.merge(load.stop().await);
     // Every event must have arrived in order. The rollback may cause a backfill, which does not
@@ -118,5 +118,5 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
         assert_eq!(deployment.resent_shipments().await.len(), SEEDED_SHIPMENTS);
     }
     assert_audit_passes(&deployment);
-    stop_cleanly(relay).await;
+    stop_cleanly(relays).await;
 }

@@ -1,37 +1,55 @@
 //! Records the upgrade fixtures in `tests/upgrade`. It runs each released binary, stops it with
-//! work unfinished, and saves its schema and state. The tests in `stored.rs` load these fixtures,
-//! and check that the current binary resumes from them.
+//! work unfinished, and saves its schema and state. The tests in `stored.rs` and `cassandra.rs`
+//! load these fixtures, and check that the current binary resumes from them.
 
 use super::deployment::Deployment;
-use super::fixture;
 use super::release::{Mode, Release};
 use super::stored_pause::StoredPause;
 use super::unfinished_work::UnfinishedWork;
+use super::{cassandra, fixture};
 use crate::support::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes to tests/upgrade: dev/test-upgrade record"]
-async fn fixtures_are_recorded() {
-    tokio::join!(record(Mode::Wal), record(Mode::Polling));
+async fn wal_fixtures_are_recorded() {
+    record_all(Mode::Wal).await;
 }
 
-async fn record(mode: Mode) {
-    for release in Release::all_supporting(mode) {
-        // Record on the oldest PostgreSQL version, because every supported version can load its
-        // dump.
-        let deployment = Deployment::new(Server::Oldest, release, mode).await.with_renamed_key();
-        // Route a few events to a webhook that fails, so that the state also has an incomplete key
-        // and a parked dead letter.
-        let deployment =
-            deployment.with_unfinished_work(UnfinishedWork::with_failing_webhook().await);
-        let relay = deployment.install_release().await;
-        if release.has_pauses() {
-            StoredPause::create(&deployment);
-        }
-        // The resend's rate limit is low, so that the resend is still unfinished when the relay
-        // stops.
-        let resends_per_second = "25";
-        deployment.stop_release_during_resend(relay, resends_per_second).await;
-        fixture::save(&deployment, Server::Oldest).await;
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes to tests/upgrade: dev/test-upgrade record"]
+async fn polling_fixtures_are_recorded() {
+    record_all(Mode::Polling).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes to tests/upgrade: dev/test-upgrade record"]
+async fn cassandra_fixtures_are_recorded() {
+    for release in Release::all_with_full_fixtures() {
+        cassandra::record(release).await;
     }
+}
+
+async fn record_all(mode: Mode) {
+    for release in Release::all_supporting(mode) {
+        record(release, mode, /* shards */ 1).await;
+    }
+    for release in Release::all_with_full_fixtures() {
+        record(release, mode, fixture::SHARDS).await;
+    }
+}
+
+async fn record(release: Release, mode: Mode, shards: u16) {
+    // Route a few events to a webhook that fails, so that the state also has an incomplete key
+    // and a parked dead letter.
+    let work = UnfinishedWork::with_failing_webhook().await;
+    // Record on the oldest PostgreSQL version, because every supported version can load its dump.
+    let deployment = Deployment::for_fixture(Server::Oldest, release, mode, shards, work).await;
+    let relays = deployment.install_release().await;
+    if release.has_pauses() {
+        StoredPause::create(&deployment);
+    }
+    // The resend's rate limit is low, so that the resend is still unfinished when the relays stop.
+    let resends_per_second = "10";
+    deployment.stop_release_during_resend(relays, resends_per_second).await;
+    fixture::save(&deployment, Server::Oldest).await;
 }

@@ -12,6 +12,7 @@
 //! | `3f6b1437` | Incomplete keys |
 //! | `d0cc09b1` | Pauses and the column history |
 //! | `f3683194` | The list of instances |
+//! | `fa2b59475` | Fixtures with a schedule table, with shards and for Cassandra |
 //!
 //! Commit hashes have no order, so the methods express "later than release X" as "has the feature
 //! that X added, but is not X".
@@ -39,6 +40,7 @@ impl Release {
     pub(super) const LAST_WITHOUT_PAUSE: Self = Self("3f6b1437");
     /// The last release whose instances neither list each other nor forward requests.
     pub(super) const LAST_WITHOUT_INSTANCE_LIST: Self = Self("d0cc09b1");
+    const LAST_WITHOUT_FULL_FIXTURES: Self = Self("f3683194");
 
     /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE`
     /// selects only that release.
@@ -48,6 +50,12 @@ impl Release {
         let all =
             all.filter(move |release| selected_commit.is_empty() || selected_commit == release.0);
         all.filter(move |release| mode == Mode::Wal || *release != Self::FIRST)
+    }
+
+    /// Returns the selected releases for which [`Self::has_full_fixtures`] holds, oldest first.
+    pub(super) fn all_with_full_fixtures() -> impl Iterator<Item = Self> {
+        // Every release supports WAL mode.
+        Self::all_supporting(Mode::Wal).filter(|release| release.has_full_fixtures())
     }
 
     pub(super) fn parks_and_resends(self) -> bool {
@@ -77,6 +85,13 @@ impl Release {
         self.has_pauses()
     }
 
+    /// Returns whether the release's fixtures have a schedule table, and whether it has further
+    /// fixtures with shards and for Cassandra.
+    pub(super) fn has_full_fixtures(self) -> bool {
+        let earlier = [Self::LAST_WITHOUT_INSTANCE_LIST, Self::LAST_WITHOUT_FULL_FIXTURES];
+        self.has_pauses() && !earlier.contains(&self)
+    }
+
     pub(super) fn supports_state_format(self, format: u32) -> bool {
         format <= self.state_format()
     }
@@ -95,6 +110,11 @@ impl Release {
         let directory = env::var_os("PGOUTBOX_RELEASES");
         PathBuf::from(directory.expect("PGOUTBOX_RELEASES is not set: run `make test-upgrade`"))
             .join(self.0)
+    }
+
+    /// Returns the path of the release's fixture whose name ends with `suffix`, such as `wal.sql`.
+    pub(super) fn fixture_path(self, suffix: &str) -> String {
+        format!("{}/tests/upgrade/{}-{suffix}", env!("CARGO_MANIFEST_DIR"), self.0)
     }
 }
 

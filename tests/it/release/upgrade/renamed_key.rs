@@ -9,11 +9,11 @@ use serde_json::json;
 
 use crate::support::{Database, Settings};
 
-/// Gives the key column the name that the configuration has.
-pub(super) const USE_OLD_NAME_SQL: &str = "ALTER TABLE outbox RENAME aggregate_id TO order_id";
+/// This action of `ALTER TABLE` gives the key column the name that the configuration has.
+pub(super) const USE_OLD_NAME: &str = "RENAME aggregate_id TO order_id";
 
-/// Gives the key column the name that the seed and the workloads use.
-pub(super) const USE_NEW_NAME_SQL: &str = "ALTER TABLE outbox RENAME order_id TO aggregate_id";
+/// This action of `ALTER TABLE` gives the key column the name that the seed and the workloads use.
+pub(super) const USE_NEW_NAME: &str = "RENAME order_id TO aggregate_id";
 
 /// Selects the outbox table's column history. The row `<slot>/state` has the table entries in its
 /// column `resend`.
@@ -48,7 +48,7 @@ pub(super) fn configure_old_name(settings: Settings) -> Settings {
     settings.with("source.postgres.tables.0.columns", json!({"aggregate_id": "order_id"}))
 }
 
-/// Undoes [`configure_old_name`].
+/// Undoes [`configure_old_name`], and every other setting of the table.
 pub(super) fn configure_default_names(settings: Settings) -> Settings {
     settings.with("source.postgres.tables", json!([{"table": "public.outbox"}]))
 }

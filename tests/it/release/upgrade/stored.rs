@@ -2,36 +2,51 @@
 //! binaries.
 //!
 //! `fixture::load` restores a recorded state. The newer releases have also left a [`StoredPause`]
-//! and a [`StoredHistory`] in theirs. A slot has the name of its database.
+//! and a [`StoredHistory`] in theirs, and [scheduled events](stored_schedule). The slot of an
+//! ordinary relay has the name of its database.
 
 use serde_json::Value;
 
 use super::deployment::{
     Deployment, SEEDED_SHIPMENTS, run_successfully, stop_cleanly, traced_state,
 };
-use super::fixture;
 use super::release::{Mode, Release};
 use super::renamed_key::StoredHistory;
 use super::stored_pause::StoredPause;
 use super::unfinished_work::UnfinishedWork;
+use super::{fixture, stored_schedule};
 use crate::support::{Database, Relay, Server, wait_until};
 
 on_postgres!(
     wal_relays_resume_from_released_state,
     polling_relays_resume_from_released_state,
+    wal_shards_resume_from_released_state,
+    polling_shards_resume_from_released_state,
     a_rollback_to_the_first_release_causes_a_backfill,
     a_newer_state_format_is_refused,
 );
 
 async fn wal_relays_resume_from_released_state(server: Server) {
     for release in Release::all_supporting(Mode::Wal) {
-        assert_resumes_from_recorded_state(server, release, Mode::Wal).await;
+        assert_resumes_from_recorded_state(server, release, Mode::Wal, /* shards */ 1).await;
     }
 }
 
 async fn polling_relays_resume_from_released_state(server: Server) {
     for release in Release::all_supporting(Mode::Polling) {
-        assert_resumes_from_recorded_state(server, release, Mode::Polling).await;
+        assert_resumes_from_recorded_state(server, release, Mode::Polling, /* shards */ 1).await;
+    }
+}
+
+async fn wal_shards_resume_from_released_state(server: Server) {
+    for release in Release::all_with_full_fixtures() {
+        assert_resumes_from_recorded_state(server, release, Mode::Wal, fixture::SHARDS).await;
+    }
+}
+
+async fn polling_shards_resume_from_released_state(server: Server) {
+    for release in Release::all_with_full_fixtures() {
+        assert_resumes_from_recorded_state(server, release, Mode::Polling, fixture::SHARDS).await;
     }
 }
 
@@ -44,10 +59,10 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     // The backfill needs the column `seq` to send the rows in order.
     database.sql().run("ALTER TABLE outbox ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
     deployment.migrate();
-    let relay = deployment.start_current().await;
+    let relays = deployment.start_current().await;
     // Wait until the relay has stored its progress, which sets the column `published_to`.
     deployment.wait_until_true("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
-    stop_cleanly(relay).await;
+    stop_cleanly(relays).await;
 
     // Imitate the first release, which advances the slot past some events and updates the relay's
     // row, but stores no progress. The current binary cannot tell whether those events were
@@ -57,9 +72,9 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now() WHERE slot = current_database()").await;
     // These later events are still in the slot.
     history.merge(Deployment::workload(5).run(database).await);
-    let relay = deployment.start_current().await;
+    let relays = deployment.start_current().await;
     deployment.assert_delivered(&history);
-    stop_cleanly(relay).await;
+    stop_cleanly(relays).await;
 }
 
 async fn a_newer_state_format_is_refused(server: Server) {
@@ -100,12 +115,16 @@ async fn advance_slot(database: &Database) {
 
 /// Loads the recorded state of `release`, and checks that the current binary resumes before and
 /// after the migration.
-async fn assert_resumes_from_recorded_state(server: Server, release: Release, mode: Mode) {
-    let deployment = Deployment::new(server, release, mode).await.with_renamed_key();
+async fn assert_resumes_from_recorded_state(
+    server: Server,
+    release: Release,
+    mode: Mode,
+    shards: u16,
+) {
     // The release may also have left events undelivered because a webhook failed. That webhook now
     // accepts them.
-    let mut deployment =
-        deployment.with_unfinished_work(UnfinishedWork::with_accepting_webhook().await);
+    let work = UnfinishedWork::with_accepting_webhook().await;
+    let mut deployment = Deployment::for_fixture(server, release, mode, shards, work).await;
     // The recorded receipts date from yesterday, and must not expire during the test.
     deployment.current_settings =
         deployment.current_settings.with("source.postgres.receipt_retention", "7d");
@@ -128,10 +147,15 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     // First replace only the binary, without migrating the schema. Events that the release
     // delivered are not in the history, and must not arrive.
     let mut history = write_events().await;
-    let mut relay = deployment.start_current().await;
+    if deployment.has_schedule {
+        history.merge(deployment.history_of(&stored_schedule::due_rows()).await);
+    }
+    let mut relays = deployment.start_current().await;
     deployment.wait_for_orders(&history);
     if let Some(pause) = &pause {
-        pause.assert_obeyed(&mut relay, deployment.unfinished_work.as_ref().unwrap()).await;
+        for relay in &mut relays {
+            pause.assert_obeyed(relay, deployment.unfinished_work.as_ref().unwrap()).await;
+        }
         StoredPause::resume(&deployment);
     }
     deployment.drain_parked_and_resend().await;
@@ -152,7 +176,7 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     deployment.migrate();
     history.merge(write_events().await);
     deployment.wait_for_orders(&history);
-    let warnings = stop_and_collect_init_warnings(relay).await;
+    let warnings = stop_and_collect_init_warnings(relays).await;
     let expected_warnings = match release {
         Release::FIRST => 1,
         _ => 0,
@@ -160,10 +184,14 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     assert_eq!(warnings.len(), expected_warnings, "{warnings:#?}");
 
     // Restart on the migrated schema.
+    if deployment.has_schedule {
+        stored_schedule::release_waiting_events(&deployment.database).await;
+        history.merge(deployment.history_of(&stored_schedule::due_rows()).await);
+    }
     history.merge(write_events().await);
-    let relay = deployment.start_current().await;
+    let relays = deployment.start_current().await;
     deployment.assert_delivered(&history);
-    assert_eq!(stop_and_collect_init_warnings(relay).await, Vec::<String>::new());
+    assert_eq!(stop_and_collect_init_warnings(relays).await, Vec::<String>::new());
     if let Some(column_history) = &column_history {
         column_history.assert_kept(&deployment.database).await;
     }
@@ -177,11 +205,14 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     }
 }
 
-/// Stops the relay, and returns its warnings that name `pgoutbox init`.
-async fn stop_and_collect_init_warnings(mut relay: Relay) -> Vec<String> {
-    assert_eq!(relay.terminate().await.code(), Some(0));
+/// Stops the relays, and returns their warnings that name `pgoutbox init`.
+async fn stop_and_collect_init_warnings(relays: Vec<Relay>) -> Vec<String> {
     let is_warning = |line: &str| serde_json::from_str::<Value>(line).unwrap()["level"] == "WARN";
-    let log = relay.whole_log();
-    let warnings = log.lines().filter(|line| line.contains("pgoutbox init") && is_warning(line));
-    warnings.map(str::to_owned).collect()
+    let mut lines = Vec::new();
+    for mut relay in relays {
+        assert_eq!(relay.terminate().await.code(), Some(0));
+        lines.extend(relay.whole_log().lines().map(str::to_owned));
+    }
+    lines.retain(|line| line.contains("pgoutbox init") && is_warning(line));
+    lines
 }
