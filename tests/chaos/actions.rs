@@ -34,6 +34,7 @@
 //! | `columns` | Rename, retype and replace the columns from which events are built |
 //! | `maintenance` | Perform routine database maintenance |
 //! | `deployment`, `shards` | Change the configuration, or the number of relays, instances or shards |
+//! | `first_start` | Set up a relay beside an application that deletes its rows at once |
 //! | `replicas` | Reload an instance beside its standby, and send requests to the standby |
 //! | `servers` | Drop replication slots, or replace the PostgreSQL server |
 //! | `commands` | Run `pgoutbox` commands at arbitrary moments |
@@ -46,6 +47,7 @@ mod bulk;
 mod columns;
 mod commands;
 mod deployment;
+mod first_start;
 mod maintenance;
 mod outage;
 mod pressure;
@@ -192,6 +194,7 @@ pub static ACTIONS: &[Action] = actions![
     deployment::reload 10,
     deployment::standby 10,
     deployment::second_relay 6,
+    first_start::delete_at_once 6,
     replicas::reload_beside_standby 45,
     replicas::send_requests_to_standby 65,
     shards::reshard 35,

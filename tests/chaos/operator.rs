@@ -56,10 +56,9 @@ impl Walk<'_> {
         // `output.code` is the command's exit code, or `None` if it was killed.
         for attempt in 0..5 {
             if output.code == Some(0) {
-                // This `init`, or an earlier one that was interrupted, may have left the creation
-                // of the slot to `pgoutbox run`. The relay then polls until it has
-                // created the slot.
-                if output.text.contains("deferred slot") {
+                // An earlier release may leave the creation of the slot to `pgoutbox run`, which
+                // polls until then.
+                if self.runs_old_binary && output.text.contains("deferred slot") {
                     self.record_exposure(relay, ALL_SOURCES, Exposure::Gap);
                 }
                 return Ok(());
@@ -106,11 +105,12 @@ impl Walk<'_> {
                     );
                 }
             }
-            // The table's new events can miss the slot in two cases. The relay may create its slot
-            // only after it has sent the existing rows, and a running instance ignores
-            // the table until it gets the new configuration.
-            if sends_existing || !self.relays[relay].instances.is_empty() {
+            // A running instance ignores the table until it gets the new configuration, so the
+            // table's new events can miss the slot. A backfill alone excuses no loss.
+            if !self.relays[relay].instances.is_empty() {
                 self.record_exposure(relay, Some(table), Exposure::Gap);
+            } else if sends_existing {
+                self.record_exposure(relay, Some(table), Exposure::TableRead);
             }
         }
 

@@ -50,6 +50,11 @@ impl Options {
             timeout: Duration::from_secs(positive_env_or("CHAOS_TIMEOUT", "60")?),
         })
     }
+
+    /// Returns whether `CHAOS_FAULTS` selects the action with this name.
+    pub fn is_enabled(&self, name: &str) -> bool {
+        self.enabled_actions.iter().any(|action| action.name == name)
+    }
 }
 
 /// Reads an environment variable. An empty one counts as not set.

@@ -44,6 +44,8 @@ const STEPS_PER_CHECKPOINT: u64 = 3;
 pub struct Scenario {
     /// Whether the first relay starts in polling mode.
     pub polls: bool,
+    /// Whether the first relay is set up beside an application that deletes its rows at once.
+    pub deletes_at_once: bool,
     pub sinks: [Broker; 2],
     /// The setting `merge_requests` of the Kafka sinks.
     pub merges_requests: bool,
@@ -132,10 +134,17 @@ impl<'a> Walk<'a> {
         // with WAL streaming. The old binary supports only Kafka and RabbitMQ.
         let sink_kinds = if options.old_binary.is_some() { 2 } else { Broker::ALL.len() as u64 };
         let broker = |n: u64| Broker::ALL[(n % sink_kinds) as usize];
+        // Each sink gets both modes. With five sinks, for example, seeds 0 and 5 have the same
+        // first sink, but only seed 0 polls.
+        let polls = (seed % sink_kinds + seed / sink_kinds) & 1 == 0;
         let scenario = Scenario {
-            // Each sink gets both modes. With five sinks, for example, seeds 0 and 5 have the same
-            // first sink, but only seed 0 polls.
-            polls: (seed % sink_kinds + seed / sink_kinds) & 1 == 0,
+            polls,
+            // The odd seeds read the WAL, so this holds for 1, 3 and 5 of every eight seeds.
+            // Earlier releases lose such events.
+            deletes_at_once: !polls
+                && seed % 8 != 7
+                && options.is_enabled("delete_at_once")
+                && options.old_binary.is_none(),
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
             // Every third seed turns merging off, unless the walk runs an earlier release, which
             // does not know the setting.
@@ -266,11 +275,13 @@ impl<'a> Walk<'a> {
             self.write_existing_rows(table)?;
         }
 
-        let is_init_enabled =
-            self.options.enabled_actions.iter().any(|action| action.name == "init");
-        let sends_existing = self.rng.random() && is_init_enabled;
         let first_sink = 0;
-        self.add_relay(polls, first_sink, sends_existing)?;
+        if self.scenario.deletes_at_once {
+            self.add_relay_beside_deletions(first_sink)?;
+        } else {
+            let sends_existing = self.rng.random() && self.options.is_enabled("init");
+            self.add_relay(polls, first_sink, sends_existing)?;
+        }
         // Drop a column from the schedule table, because later actions change its type only in the
         // outbox.
         self.prepare_schedule()?;

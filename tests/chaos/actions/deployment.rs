@@ -12,10 +12,17 @@ use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Initializes and starts a relay for all tables. `polls` selects polling instead of WAL mode,
-    /// and `sink` is the index of one of the walk's two sinks. With `sends_existing`, the relay
-    /// also delivers the rows that are already in the tables.
+    /// Initializes and starts a relay for all tables, with the arguments of [`Self::init_relay`].
     pub fn add_relay(&mut self, polls: bool, sink: usize, sends_existing: bool) -> Result {
+        let relay = self.init_relay(polls, sink, sends_existing)?;
+        self.write()?;
+        self.start_missing_instances(relay)
+    }
+
+    /// Runs `init` for a new relay of all tables, and returns the relay's index. `polls` selects
+    /// polling instead of WAL mode, and `sink` is the index of one of the walk's two sinks.
+    /// With `sends_existing`, the relay also delivers the rows that are already in the tables.
+    pub fn init_relay(&mut self, polls: bool, sink: usize, sends_existing: bool) -> Result<usize> {
         // Creating a slot waits for open transactions.
         self.end_all_faults()?;
 
@@ -43,8 +50,13 @@ impl Walk<'_> {
         }
         let all_table_indexes = Vec::from_iter(0..self.tables.len());
         self.init_new_tables(relay, &all_table_indexes, sends_existing)?;
-        self.write()?;
-        self.start_missing_instances(relay)
+        Ok(relay)
+    }
+
+    /// Returns whether there is room for another relay. At most two may be live, and `MAX_RELAYS`
+    /// also counts the dropped ones.
+    pub fn may_add_relay(&self) -> bool {
+        self.live_relays().len() < 2 && self.relays.len() < MAX_RELAYS
     }
 
     /// Applies a changed configuration by a restart, a rolling restart or a reload, or in one of
@@ -144,10 +156,9 @@ pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(relay.has_standby || relay.instances.len() < instances_before)
 }
 
-/// Adds an independent relay for the same tables, unless two are already live. `MAX_RELAYS` also
-/// counts the dropped relays.
+/// Adds an independent relay for the same tables.
 pub fn second_relay(walk: &mut Walk, _: usize) -> Result<bool> {
-    if walk.live_relays().len() > 1 || walk.relays.len() == MAX_RELAYS {
+    if !walk.may_add_relay() {
         return Ok(false);
     }
     let polls = walk.rng.random() && walk.make_pollable()?;

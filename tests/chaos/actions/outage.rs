@@ -50,7 +50,7 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     let written = park_and_skip(walk, relay, table)?;
     walk.check_stoppage_is_reported(relay, Stopped::Relay, "sink_outage", &written)?;
     // Half of the time, the parked events must also survive the rename of one of their columns.
-    let may_rename = walk.options.enabled_actions.iter().any(|it| it.name == "rename_column");
+    let may_rename = walk.options.is_enabled("rename_column");
     if may_rename && walk.rng.random() && walk.rename_random_column(table)? {
         walk.write_to(Some(table), Kind::Plain, /* count */ 4)?;
     }
