@@ -19,12 +19,13 @@ use crate::postgres::setup::live;
 use crate::postgres::state::{Repair, Selection, Source, State};
 use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::{
-    PendingEvents, RelayView, SkipNotice, SkippedRows, StateFormat, StateTransaction,
+    PendingEvents, RelayView, SkipNotice, SkippedRows, StateFormat, StateTransaction, TableGap,
     UnprocessedRows, shards, tables_with_event,
 };
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::{RECOVER, RESEND};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 
 /// The reason that is stored with each table that this command pins.
 const PIN_REASON: &str = "`recover` requested a backfill";
@@ -65,6 +66,8 @@ pub struct RecoverPlan<'a> {
     /// without `skip`.
     pub pending: Option<PendingEvents>,
     pub slot_outcome: SlotOutcome,
+    /// The possible losses that the recovery acknowledges. No relay may have reported them yet.
+    pub losses: Vec<TableGap>,
     /// Whether the recovery sends rows that may have been delivered long ago.
     pub may_redeliver: bool,
     /// Whether the relay cannot start until `init` has created its publication.
@@ -194,6 +197,11 @@ pub async fn plan(
         skipped,
         pending: pending.filter(|it| !it.is_empty()),
         slot_outcome,
+        losses: state_before
+            .possible_losses(Timestamp::now())
+            .iter()
+            .map(TableGap::of_loss)
+            .collect(),
         may_redeliver,
         lacks_publication,
     })
@@ -318,9 +326,7 @@ impl RecoveryRequest {
             // have rows that the slot never sent.
             view.state.abandon_slot(PIN_REASON);
         }
-        // `replaced_at` records when the relay found its slot invalidated, recreated or advanced.
-        // This recovery resolves that incident.
-        view.state.checkpoint.replaced_at = None;
+        view.state.acknowledge_possible_losses();
 
         for table in view.catalog.tables.values() {
             if self.may_redeliver(view, table) {

@@ -208,6 +208,11 @@ impl RecoverArgs {
             ));
         }
 
+        for loss in &plan.losses {
+            if let Some(table) = &loss.table {
+                lines.push(("lost", format!("possibly events of table {table}: {}", loss.reason)));
+            }
+        }
         match plan.slot_outcome {
             // A polling relay has no slot.
             SlotOutcome::None => {}

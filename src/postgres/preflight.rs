@@ -289,8 +289,10 @@ impl Preflight {
         // leaves that to its monitor.
         if purpose == PreflightPurpose::Validate {
             let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
-            self.findings
-                .extend(gaps.into_iter().map(|gap| slot::gap_finding(&stored.row.slot, gap)));
+            self.findings.extend(
+                gaps.into_iter()
+                    .map(|gap| slot::gap_finding(&stored.row.slot, config.source.mode, gap)),
+            );
             self.findings.extend(migrations::check_past_migrations(state, catalog));
             let parked = migrations::check_parked_events(context, &stored.row.slot, catalog);
             self.findings.extend(Box::pin(parked).await);

@@ -33,6 +33,7 @@
 //! | `resume` | Decides whether a stream may start later than its slot |
 //! | `grant` | Decides whether the stream waits for a privilege that a backfill lacks |
 //! | `observe` | Reconciles the state with the configuration, catalog and slot, and pins the tables that may have missed rows |
+//! | `loss` | Records the incidents that may have lost events, such as deletions during a gap |
 //! | `repeat` | Remembers a completed backfill as a [`ClosedGap`], and repeats it if its overlap may leave a key on an old event |
 //! | `predicate` | Translates the state into SQL conditions, such as the one for processed rows |
 //! | `renamed_columns` | Keeps stored SQL conditions working after their columns were renamed |
@@ -54,6 +55,7 @@ mod predicate;
 mod replaced_columns;
 mod partitions;
 mod replacement;
+mod loss;
 mod observe;
 mod repeat;
 mod plan;
@@ -69,6 +71,7 @@ pub use self::deployment::{Deployment, DeploymentKind};
 pub use self::exemption::{CreatedRange, Exemption, LossCause, MAX_CLOCK_SKEW_MICROS, ReceiptLoss};
 pub use self::grant::GrantWait;
 pub use self::horizon::{ReceiptHorizon, ReceiptPeriod, TableHorizon};
+pub use self::loss::{DeletionWatch, PossibleLoss, PossibleLossCause};
 pub use self::plan::{BackfillObstacle, TablePlan};
 pub use self::registry::{
     BackfillExtent, InheritedProgress, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,
@@ -313,10 +316,9 @@ impl State {
     /// sees it reported as a gap.
     pub fn recover_invalidated_slot(&mut self, wal_end: Lsn, now: Timestamp) {
         self.abandon_slot("PostgreSQL invalidated the slot");
-        let checkpoint = &mut self.checkpoint;
-        checkpoint.position = wal_end;
-        checkpoint.replaced_at = Some(now);
-        checkpoint.was_invalidated = true;
+        self.checkpoint.position = wal_end;
+        let cause = PossibleLossCause::SlotInvalidated;
+        self.record_possible_loss(PossibleLoss { cause, table: None, detected_at: now });
     }
 
     /// Returns the position before which the parked events of a table with this `plan` should stay

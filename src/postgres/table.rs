@@ -22,6 +22,7 @@
 //! | [`OtherStatus`] | Finds the rows whose status column has neither of its two configured values, `unsent` and `sent` |
 //! | [`Leftovers`] | Records such rows, which the relay has never sent, so that marking and retention spare them |
 //! | [`ServerRun`] | Detects a restart or failover of the server |
+//! | [`TableStatistics`] | Has the server's counts of inserted and deleted rows |
 //! | [`Digests`] | Holds hashes that identify events, whether they were read from the WAL or from a table |
 //! | [`precedes_rewrite`] | Builds the SQL that distinguishes new writes from the rows that a table rewrite has copied |
 //! | [`output_text`] | Builds the SQL for a column's text as pgoutput sends it |
@@ -44,6 +45,7 @@ mod sequence;
 mod ordering_key;
 mod shard_key;
 mod history;
+mod statistics;
 mod catalog;
 mod catalog_cache;
 mod selection;
@@ -75,6 +77,9 @@ pub use self::server_run::{RESTARTED, ServerRun};
 pub use self::shard_key::ShardKey;
 pub use self::snapshot::PgSnapshot;
 pub use self::statements::mark_grant_sql;
+pub use self::statistics::{
+    CLEANED_ROWS_SUFFIX, MAX_STATISTICS_DELAY_SECONDS, RowCounters, TableStatistics,
+};
 pub use self::status_column::StatusColumn;
 use crate::config::TableConfig;
 use crate::outbox::{ColumnHold, MISSING_COLUMN_CODE, Shape, types};

@@ -150,6 +150,8 @@ impl Walk<'_> {
 
     /// Applies the fixes that a relay reports, and those in the text `additional_fixes`.
     pub fn apply_fixes(&mut self, relay: usize, additional_fixes: &str) -> Result {
+        // A fix may acknowledge a possible loss, so that is judged first.
+        self.check_reported_deletions_are_real(relay)?;
         let text = format!("{}\n{additional_fixes}", self.reported_problems(relay));
         self.relays[relay].exit_message.clear();
         // A fault may block a command, so the timeout is short while there is one.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `silent` | While a whole sink or table delivers nothing, no view is healthy, and an alert fires |
 //! | `stale` | After a settle point, no instance lists an ended problem, and all name the same active instance |
-//! | `false alarm` | Ordinary operations fire no critical alert, and no topic is ever reported to have lost records |
+//! | `false alarm` | Ordinary operations fire no critical alert, no topic is ever reported to have lost records, and no table to have lost rows that nobody deleted |
 //!
 //! The default alert rules stay unchanged. Those that take long to fire get a *quick copy* with a
 //! timer of a few seconds. A slow machine can fire a quick copy, so that is never a false alarm.
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::common::blocking::pause_ms;
+use crate::ledger::Kind;
 use crate::options::required_env;
 use crate::relay::{Instance, Shard};
 use crate::walk::Walk;
@@ -31,6 +32,8 @@ const WAITS: &str = "reporting waits in milliseconds";
 
 const QUICK_PREFIX: &str = "Quick";
 const QUICK_NOTHING_DELIVERED: &str = "QuickNothingDelivered";
+/// How a relay states a possible loss in a table.
+const POSSIBLE_LOSS: &str = "may have lost events";
 const POLL_INTERVAL_MS: u64 = 200;
 
 /// Each value of `PGOUTBOX_SABOTAGE` that targets one of the checks, with that check's verdict.
@@ -262,6 +265,9 @@ impl Walk<'_> {
         let has_replaced_column = self.tables.iter().any(|table| table.former_columns.is_some());
         match text(&entry["kind"]) {
             "incomplete_keys" => Some("incomplete keys remain until they are resent"),
+            "gap" if text(&entry["cause"]).contains(POSSIBLE_LOSS) => {
+                Some("a possible loss is detected late, and remains until it is acknowledged")
+            }
             "receipts_discarded" => Some("discarded receipts remain lost"),
             "reload_refused" => Some("a reload remains refused until the next one"),
             "retention" if keeps_expired_rows => {
@@ -290,6 +296,7 @@ impl Walk<'_> {
             return operations(self);
         }
         let earlier_alerts = self.logged_critical_alerts()?;
+        let has_earlier_loss = self.may_report_earlier_loss()?;
         if !operations(self)? {
             return Ok(false);
         }
@@ -297,11 +304,48 @@ impl Walk<'_> {
         self.check_problems_have_ended()?;
 
         let action = self.action;
-        if let Some(line) = self.logged_critical_alerts()?.difference(&earlier_alerts).next() {
-            return Err(format!("false alarm: `{action}` has fired {line}").into());
+        for line in self.logged_critical_alerts()?.difference(&earlier_alerts) {
+            let is_earlier_loss = has_earlier_loss && line.contains("PgoutboxTableGap");
+            if !is_earlier_loss {
+                return Err(format!("false alarm: `{action}` has fired {line}").into());
+            }
+            self.totals.add(EXEMPTIONS, "false alarm: the possible loss of an earlier gap", 1);
         }
         self.totals.add(CHECKS, format!("no false alarm: {action}"), 1);
         Ok(true)
+    }
+
+    /// Returns whether a relay has stored a possible loss, or still watches the deletions after a
+    /// gap. Either can fire an alert during later operations, which have not caused it.
+    fn may_report_earlier_loss(&self) -> Result<bool> {
+        let sql = "SELECT 1 FROM pgoutbox.relay \
+                   WHERE resend @? '$.possible_losses' OR resend @? '$.deletions.*.gap'";
+        Ok(!self.sql.rows(sql)?.is_empty())
+    }
+
+    /// Fails if `relay` blames a possible loss on deletions, although only retention has deleted
+    /// rows of that table. The retention of an earlier release does not count its deletions.
+    pub fn check_reported_deletions_are_real(&mut self, relay: usize) -> Result {
+        if self.options.old_binary.is_some() {
+            return Ok(());
+        }
+        let statuses = self.relays[relay].instances.iter().filter_map(Instance::status);
+        for status in Vec::from_iter(statuses) {
+            for gap in items(&status["monitor"]["gaps"]) {
+                if !text(&gap["reason"]).starts_with("rows were deleted") {
+                    continue;
+                }
+                // A table that was renamed since cannot be identified, so any table counts.
+                let is_named = |name: &str| text(&gap["table"]).rsplit('.').next() == Some(name);
+                let table = self.tables.iter().position(|it| is_named(&it.name));
+                let mut deleted = self.events.iter().filter(|it| it.kind == Kind::Deleted);
+                if !deleted.any(|event| table.is_none() || event.source == table) {
+                    return Err(format!("false alarm: no row was deleted, but {gap}").into());
+                }
+                self.totals.add(CHECKS, "possible losses with real deletions", 1);
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a relay has reported that a topic has lost records, which no action causes.

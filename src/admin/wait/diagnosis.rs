@@ -52,7 +52,7 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
 
     let RelayView { state, catalog, .. } = report.view?;
     let gaps = state.gaps(&session?, source, &catalog, &settings.user).await;
-    gaps.into_iter().find_map(|gap| {
+    gaps.into_iter().filter(|gap| !gap.is_loss).find_map(|gap| {
         let message = format!("table `{}` has a gap: {}", gap.table?, gap.reason);
         Some(Failure::fixable(message).fix(gap.fix?))
     })

@@ -23,11 +23,14 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::progress::next_session;
 use crate::postgres::state::{SessionAction, Source, StreamStart};
 use crate::postgres::store::lease::{self, LEASE_DURATION};
-use crate::postgres::store::{RelayView, StateOwner, StateTransaction, deployment, parked};
+use crate::postgres::store::{
+    RelayView, StateOwner, StateTransaction, TableGap, deployment, parked,
+};
 use crate::postgres::table::{Catalog, ServerRun};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
 use crate::relay::backend::OpenContext;
 use crate::relay::status::journal::Tone;
 use crate::relay::status::state::State;
@@ -115,10 +118,11 @@ impl Postgres {
 
         // Until `StateOwner::take` below, the state changes only in memory.
         deployment::record_takeover(session, context.config, &view.stored, &mut view.state).await?;
-        let checkpoint = &mut view.state.checkpoint;
         if let Some(stream) = stream {
-            checkpoint.begin_stream(stream)?;
+            view.state.checkpoint.begin_stream(stream)?;
+            view.state.note_streamed_tables(&view.catalog);
         }
+        let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;
         checkpoint.overlap_until = match walsender {
             None => OPEN_ENDED_OVERLAP,
@@ -270,8 +274,8 @@ async fn is_slot_available(
     })
 }
 
-/// Logs what has happened since the state was stored: a server upgrade, a lost slot or a replaced
-/// slot.
+/// Logs what has happened since the state was stored: a server upgrade, a lost slot or a
+/// possible loss of events.
 fn log_state_changes(
     context: OpenContext<'_, PostgresConfig>,
     RelayView { stored, state, .. }: &RelayView,
@@ -286,15 +290,12 @@ fn log_state_changes(
             "the slot is lost, so polling starts with a backfill; deleted rows and logical messages cannot be recovered"
         );
     }
-    // `replaced_at` is when the relay found its slot invalidated, recreated or advanced. A time
-    // that is already stored was logged before.
-    let stored_replaced_at =
-        stored.current_state().and_then(|previous| previous.checkpoint.replaced_at);
-    let is_newly_replaced = stored_replaced_at != state.checkpoint.replaced_at;
-    if let Some(gap) = state.replaced_slot_gap()
-        && is_newly_replaced
-    {
-        error!(slot, fix = gap.fix, "{}", gap.reason);
+    // A loss that is already stored was reported before.
+    let now = Timestamp::now();
+    let known = stored.current_state().map(|it| it.possible_losses(now)).unwrap_or_default();
+    for loss in state.possible_losses(now).iter().filter(|loss| !known.contains(loss)) {
+        let gap = TableGap::of_loss(loss);
+        error!(slot, table = gap.table, fix = gap.fix, "{}", gap.reason);
         context.journal.log_activity(Tone::Warning, gap.reason);
     }
 }

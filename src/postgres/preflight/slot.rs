@@ -19,6 +19,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::decision::{self, Decision};
 use super::{Context, Preflight, recovery};
+use crate::config::SourceMode;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store;
@@ -178,19 +179,25 @@ fn unfinished_takeover_failure(
     Some(Failure::fixable(message).fix(fix))
 }
 
-/// Converts a gap into a finding: a warning if an operator must act, and otherwise `ok`.
-pub fn gap_finding(slot: &str, gap: TableGap) -> Finding {
-    let TableGap { table, rows, reason, fix, failure } = gap;
+/// Converts a gap into a finding: a warning if an operator must act, and otherwise `ok`. A loss
+/// in a polled table is an error, because it continues until the setup is changed.
+pub fn gap_finding(slot: &str, mode: SourceMode, gap: TableGap) -> Finding {
+    let is_error = mode == SourceMode::Table && gap.is_table_loss();
+    let TableGap { table, rows, reason, fix, is_loss, failure } = gap;
     // If a column hold keeps the backfill waiting, the finding records which column it concerns.
     let held_column = failure.as_ref().and_then(|it| it.origin.held_column()).map(str::to_owned);
     let rows = rows.map_or("an unknown number of unprocessed rows".to_owned(), |rows| {
         counted(rows, "unprocessed row")
     });
     let (subject, message) = match table {
+        Some(table) if is_loss => {
+            (format!("table `{table}`"), format!("may have lost events: {reason}"))
+        }
         Some(table) => (format!("table `{table}`"), format!("has {rows} to backfill: {reason}")),
         None => (format!("slot `{slot}`"), reason),
     };
     match fix {
+        Some(fix) if is_error => Finding::error(subject, message).fix(fix),
         Some(fix) => Finding { held_column, ..Finding::warning(subject, message).fix(fix) },
         None => Finding::ok(subject, format!("{message}; the relay does this automatically")),
     }

@@ -43,6 +43,7 @@
 //! | `replaced` | Reads the remaining rows of a renamed table before those of the new table that has taken its name |
 //! | `partitions` | Records which partitions a round has read, in case one is detached later |
 //! | `audit` | Searches for rows that polling by transaction ID cannot find. It is unrelated to the audit of receipts |
+//! | `unseen_rows` | Notices that rows are deleted before they can be polled |
 //! | `wakeup` | Wakes the poller on a `NOTIFY`. A `WakeupTrigger` names the triggers that send it |
 //! | `shutdown` | Notices a smart shutdown of the server |
 //! | `new_slot` | Creates the slot for a relay in WAL mode that has none |
@@ -67,6 +68,7 @@ mod tables;
 mod adoption;
 mod partitions;
 mod audit;
+mod unseen_rows;
 mod reading;
 mod backfill;
 mod new_slot;

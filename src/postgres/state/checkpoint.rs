@@ -49,12 +49,12 @@ pub struct Checkpoint {
     pub replace_before: Lsn,
     /// The slot may stream rows that a backfill has already read, up to this position.
     pub overlap_until: Lsn,
-    /// When the relay found that its slot had been invalidated, recreated or advanced, if that has
-    /// happened.
+    /// When the relay last recorded a [`PossibleLoss`](super::PossibleLoss), such as a replaced
+    /// slot. It is `None` if there was none, or an operator has acknowledged it.
     pub replaced_at: Option<Timestamp>,
-    /// The cause of the incident at `replaced_at`. It is `true` if PostgreSQL invalidated the slot
-    /// and the relay replaced it (`on_slot_lost: recover`), and `false` if another client
-    /// recreated or advanced the slot.
+    /// Why the slot was last replaced. It is `true` if PostgreSQL invalidated the slot and the
+    /// relay replaced it (`on_slot_lost: recover`), and `false` if another client recreated or
+    /// advanced the slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_invalidated: bool,
 }

@@ -18,8 +18,8 @@
 use std::sync::Arc;
 
 use super::{
-    Checkpoint, GrantWait, InheritedProgress, LossCause, Membership, Pin, ReceiptLoss, Repair,
-    Source, State, TableEntry,
+    Checkpoint, GrantWait, InheritedProgress, LossCause, Membership, Pin, PossibleLoss,
+    PossibleLossCause, ReceiptLoss, Repair, Source, State, TableEntry,
 };
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
@@ -74,6 +74,7 @@ impl State {
         // A dropped table can be a predecessor too, because the slot can still have its events. The
         // predecessors are therefore found before the dropped tables' entries are removed.
         let predecessors = self.find_predecessors(catalog);
+        self.watch_deletions(catalog, &predecessors);
         self.registry_mut().tables.retain(|oid, _| !catalog.dropped.contains(oid));
         for table in catalog.tables.values() {
             self.reconcile_table(table);
@@ -291,15 +292,17 @@ impl State {
         let is_ours = confirmed <= self.checkpoint.position || slot::is_tagged(confirmed);
         if is_upgraded {
             self.pin_all(Repair::Backfill, "the server was upgraded");
+            // `pg_upgrade` recreates the publication too, which must not look like a gap in it.
+            for entry in self.registry_mut().tables.values_mut() {
+                entry.fingerprint = None;
+            }
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
             // Repeat any backfill whose overlap was cut short. The old slot may have sent a key's
             // older events again, and the newer ones will now never follow.
             self.interrupt_overlap();
-            self.checkpoint.replaced_at = Some(now);
-            // `was_invalidated` is set only if PostgreSQL invalidated the slot and the relay itself
-            // replaced it.
-            self.checkpoint.was_invalidated = false;
+            let cause = PossibleLossCause::SlotReplaced;
+            self.record_possible_loss(PossibleLoss { cause, table: None, detected_at: now });
         }
 
         if confirmed > self.checkpoint.position

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::{ClosedGap, Deployment, Exemption, GrantWait, ReceiptPeriod, TableHorizon};
+use super::{
+    ClosedGap, DeletionWatch, Deployment, Exemption, GrantWait, PossibleLoss, ReceiptPeriod,
+    TableHorizon,
+};
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{ColumnHistory, Leftovers, Progress, ShardKey, StatusColumn, Table};
@@ -44,6 +47,12 @@ pub struct Registry {
     /// is `None` if an earlier release wrote the registry last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Deployment>,
+    /// The deletions from each table that the slot streams, by the table's OID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub deletions: BTreeMap<u32, DeletionWatch>,
+    /// The incidents that wait for an operator's acknowledgement.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub possible_losses: Vec<PossibleLoss>,
 }
 
 /// Says which shard of which set a relay is.

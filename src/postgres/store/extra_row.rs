@@ -11,12 +11,14 @@
 //! |---|---|
 //! | `orphans` | Which extra rows no relay uses any more |
 //! | `incomplete` | The incomplete keys of resends |
+//! | `cleaned` | How many rows retention has deleted |
 //! | `forwarding` | The requests that a standby passes to the active instance |
 //! | `pause` | The paused sinks, and each relay's acknowledgement of them |
 //! | `instances` | The entries of a relay's instances |
 
 pub(super) mod orphans;
 pub mod incomplete;
+pub mod cleaned;
 pub mod forwarding;
 pub mod pause;
 pub mod instances;
@@ -30,6 +32,7 @@ use serde::de::DeserializeOwned;
 
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
+use crate::postgres::table::CLEANED_ROWS_SUFFIX;
 use crate::primitives::failure::Failure;
 
 /// An SQL expression for the server's time, in microseconds since 1970.
@@ -44,6 +47,8 @@ const WRITING: &str = "writing `pgoutbox.relay`";
 pub(super) enum ExtraRowKind {
     IncompleteKeys,
     Pauses,
+    /// The numbers of rows that retention has deleted.
+    CleanedRows,
     /// The columns of a schedule table. The row's name includes the table's name.
     Schedule,
     /// The active instance's confirmation that it has applied the pauses.
@@ -56,7 +61,8 @@ pub(super) enum ExtraRowKind {
 
 impl ExtraRowKind {
     /// The kinds whose rows are named after a set of shards.
-    pub(super) const PER_SET: [Self; 3] = [Self::IncompleteKeys, Self::Pauses, Self::Schedule];
+    pub(super) const PER_SET: [Self; 4] =
+        [Self::IncompleteKeys, Self::Pauses, Self::CleanedRows, Self::Schedule];
     /// The kinds whose rows are named after one relay's slot.
     pub(super) const PER_RELAY: [Self; 3] = [Self::Acknowledgement, Self::Instances, Self::Request];
 
@@ -65,6 +71,7 @@ impl ExtraRowKind {
         match self {
             Self::IncompleteKeys => "/keys/state",
             Self::Pauses => "/pause/state",
+            Self::CleanedRows => CLEANED_ROWS_SUFFIX,
             Self::Schedule => "/schedule/state",
             Self::Acknowledgement => "/owner/state",
             Self::Instances => "/instances/state",

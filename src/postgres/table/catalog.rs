@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::column::TableColumn;
 use super::history::{ColumnHistory, ColumnResolver, CurrentColumns, StoredHistories};
-use super::{ShardKey, Table, UnorderedSequence, hold_failure};
+use super::{ShardKey, Table, TableStatistics, UnorderedSequence, hold_failure};
 use crate::config::{ColumnConfig, PostgresConfig, SourceMode, TableConfig};
 use crate::outbox::{Column, Role, Shape};
 use crate::postgres::client::{Limits, SqlSession};
@@ -46,6 +46,9 @@ pub struct Catalog {
     /// The OIDs of the known tables that no longer exist.
     pub dropped: Vec<u32>,
     pub signature: String,
+    /// The row counters of the configured tables. They are read only for a relay in WAL mode that
+    /// stores its state.
+    pub statistics: Option<TableStatistics>,
     read_at: Instant,
 }
 
@@ -101,8 +104,13 @@ impl Catalog {
         let signature = read_signature(session, source, &known).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
         let descriptions = read_descriptions(session, source, &known).await?;
+        let has_state = source.slot.is_some() && descriptions.iter().any(|it| it.may_read_state);
         catalog.add_with_histories(session, source, descriptions).await?;
         catalog.dropped = known.into_iter().filter(|oid| catalog.get(*oid).is_none()).collect();
+        if has_state && source.mode == SourceMode::Wal {
+            let tables: Vec<&Table> = catalog.tables.values().map(AsRef::as_ref).collect();
+            catalog.statistics = Some(TableStatistics::read(session, &tables).await?);
+        }
         Ok(catalog)
     }
 
@@ -242,6 +250,7 @@ impl Catalog {
             unconfigured: BTreeMap::new(),
             dropped: Vec::new(),
             signature: String::new(),
+            statistics: None,
             read_at: Instant::now(),
         }
     }

@@ -45,7 +45,8 @@ impl SourceFigures {
         };
         let unknown = SlotReport::default();
         let sample = if monitor.lag.failure.is_none() { monitor } else { &unknown };
-        let tables_with_gaps = sample.gaps.iter().filter_map(|gap| gap.table.clone());
+        let waiting_gaps = sample.gaps.iter().filter(|gap| !gap.is_loss);
+        let tables_with_gaps = waiting_gaps.filter_map(|gap| gap.table.clone());
         Self {
             reading,
             lag_seconds: sample.lag.lag_seconds,

@@ -15,7 +15,7 @@ use crate::primitives::unit::counted;
 const MAX_COUNTED_ROWS: u64 = 100_000;
 
 /// A list of gaps in order of urgency: first those that need an operator, then those of the slot,
-/// then the largest.
+/// then those whose rows still wait, then the largest.
 #[derive(Debug)]
 pub struct RankedGaps<'a>(Vec<&'a TableGap>);
 
@@ -27,7 +27,7 @@ impl<'a> RankedGaps<'a> {
             let concerns_one_table = gap.table.is_some();
             // A gap of unknown size ranks as the largest.
             let rows = gap.rows.unwrap_or(u64::MAX);
-            (is_automatic, concerns_one_table, Reverse(rows))
+            (is_automatic, concerns_one_table, gap.is_loss, Reverse(rows))
         });
         Self(gaps)
     }
@@ -110,6 +110,9 @@ pub(super) fn describe_gap(gap: &TableGap) -> String {
 
 pub(super) fn describe_size(gap: &TableGap) -> String {
     let subject = gap.table.as_ref().map_or("the slot".to_owned(), |it| format!("table `{it}`"));
+    if gap.is_table_loss() {
+        return format!("{subject} may have lost events");
+    }
     let size = match gap.rows {
         None => "unknown size".to_owned(),
         Some(rows @ MAX_COUNTED_ROWS..) => format!("at least {rows} unprocessed rows"),

@@ -9,6 +9,7 @@
 //! | Module | Tests |
 //! |---|---|
 //! | `tables` | Tables that join or leave the configuration or the publication, or are renamed |
+//! | `deleted_rows` | The alert for rows that are deleted during a gap, or before they are polled |
 //! | `grants` | Gaps in tables that the relay's role may not read yet |
 //! | `backfills` | Transactions that commit while a backfill is being prepared or is running |
 //! | `changed_columns` | Columns that are renamed or dropped while their table awaits a backfill |
@@ -83,6 +84,7 @@ macro_rules! scenarios {
 
 mod fixture;
 mod tables;
+mod deleted_rows;
 mod grants;
 mod backfills;
 mod changed_columns;

@@ -18,6 +18,7 @@ use super::table::CleanedTable;
 use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::quote::{dollar_quote, literal};
 use crate::postgres::replication::rows::RESTORE_SEARCH_PATH_SQL;
+use crate::postgres::store::extra_row::cleaned::count_cleaned_rows_sql;
 use crate::postgres::store::parked::referenced_ids_sql;
 use crate::postgres::store::resend_job::is_resending_sql;
 use crate::postgres::table::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
@@ -72,6 +73,8 @@ pub(super) struct DeletionScan {
     kept: KeptRows,
     /// An SQL expression that tries to take the advisory lock for cleaning this table.
     lock: String,
+    /// A statement that records the rows of the `WITH` query `gone` as deleted by retention.
+    count_gone: String,
     /// Whether the table was rewritten, such as by `VACUUM FULL`, which ends the sweep.
     was_rewritten: bool,
     /// Whether some blocks were not examined.
@@ -135,7 +138,9 @@ enum SweepOutcome {
 impl DeletionScan {
     /// Prepares a sweep of `files`, each of which is a partition or an unpartitioned table. The
     /// statements name the whole table, so the condition `part` restricts them to those files.
+    /// The deletions are counted for the set of shards `set_name`.
     pub(super) fn new(
+        set_name: &str,
         table: &CleanedTable,
         readers: &[TableReader],
         kept: KeptRows,
@@ -174,6 +179,7 @@ impl DeletionScan {
             is_unfinished: Condition::any(table.unfinished_work.as_ref().map(|it| it.rows.clone())),
             kept,
             lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
+            count_gone: count_cleaned_rows_sql(set_name, "gone"),
             was_rewritten: false,
             has_skipped_blocks: false,
         }
@@ -248,10 +254,11 @@ impl DeletionScan {
         // `RESTORE_SEARCH_PATH_SQL` gives the application's triggers their usual `search_path`. The
         // first result row says whether the lock and the guard allow the DELETE, and the
         // second has the number of deleted rows.
-        let Self { lock, table, scan, .. } = &*self;
+        let Self { lock, table, scan, count_gone, .. } = &*self;
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}{ASYNCHRONOUS_COMMIT} SELECT {lock} AND {guard};
-             WITH gone AS (DELETE FROM {table} WHERE {} AND (SELECT {lock} AND {guard}) RETURNING 1)
+             WITH gone AS (DELETE FROM {table} WHERE {} AND (SELECT {lock} AND {guard}) RETURNING tableoid),
+                  counted AS ({count_gone})
              SELECT count(*) FROM gone",
             scan.current_rows().and(&self.is_deletable())
         );
@@ -287,7 +294,7 @@ impl DeletionScan {
         session: &SqlSession,
         guard: &str,
     ) -> Result<(u64, u64), Failure> {
-        let Self { lock, table, scan, is_expired, .. } = &*self;
+        let Self { lock, table, scan, is_expired, count_gone, .. } = &*self;
         let limits = scan.statement_limits();
         let range = scan.current_rows();
         let is_deletable = self.is_deletable();
@@ -307,7 +314,10 @@ impl DeletionScan {
                 "DECLARE pgoutbox_row record;
                  BEGIN FOR pgoutbox_row IN SELECT * FROM (VALUES {}) AS found (part, location) WHERE {lock} AND {guard} LOOP
                      BEGIN
-                         DELETE FROM {table} WHERE {is_expired} AND ctid = pgoutbox_row.location AND tableoid = pgoutbox_row.part AND {is_deletable};
+                         WITH gone AS (
+                             DELETE FROM {table} WHERE {is_expired} AND ctid = pgoutbox_row.location AND tableoid = pgoutbox_row.part AND {is_deletable}
+                             RETURNING tableoid)
+                         {count_gone};
                      EXCEPTION WHEN integrity_constraint_violation OR plpgsql_error THEN NULL;
                      END;
                  END LOOP; END",

@@ -225,6 +225,7 @@ impl Cleaning {
     fn next_part(&mut self) -> Option<CleaningPart> {
         let PlannedPart { rows, files, partition_to_drop } = self.planned.pop_front()?;
         let sweep = DeletionScan::new(
+            self.source.sharding.set_name.as_deref().unwrap_or_default(),
             &self.table,
             &self.readers,
             self.proof.kept_rows(&self.table),

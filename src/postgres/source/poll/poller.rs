@@ -22,6 +22,7 @@ use super::prefilter::Prefilter;
 use super::replaced::ReplacedTables;
 use super::round::Round;
 use super::shutdown::wait_for_shutdown;
+use super::unseen_rows::UnseenRows;
 use super::wakeup::Wakeup;
 use crate::postgres::client::{LOCK_NOT_AVAILABLE, SqlSession, connect, renew_after};
 use crate::postgres::replication::quote::TableName;
@@ -75,6 +76,7 @@ pub(super) struct Poller {
     /// Schedules the search for rows that polling misses, for example because their transaction ID
     /// column is NULL.
     pub(super) audit_schedule: RowAuditSchedule,
+    pub(super) unseen_rows: UnseenRows,
     /// The tables that had copies when the session began. It is `None` until they are looked up.
     tables_with_copies: Option<HashSet<TableName>>,
     /// The creation of a slot, for a relay in WAL mode that has none.
@@ -114,6 +116,7 @@ impl Poller {
             has_polled: false,
             seen_reread_count: 0,
             audit_schedule: RowAuditSchedule::new(),
+            unseen_rows: UnseenRows::default(),
             tables_with_copies: None,
             new_slot: NewSlot::default(),
             prefilter: Prefilter::default(),

@@ -109,6 +109,9 @@ impl Poller {
         // From time to time, look for rows that polling misses, for example because their
         // transaction ID column is NULL.
         self.search_unpollable_rows(session, may_have_new_rows).await?;
+        if may_have_new_rows {
+            self.search_unseen_rows(session).await;
+        }
 
         let tables = self.tables_to_read(session, &to, may_have_new_rows).await?;
         self.seen_reread_count = reread_count;
@@ -313,6 +316,7 @@ impl Poller {
         self.feed.dispatch(session, table, page.rows, copies).await?;
         if has_rows {
             round.has_events = true;
+            self.unseen_rows.on_row_read(oid);
         }
         let next = after.map(|after| ReadCursor::Round(to.clone(), after));
         self.tables.entry(oid).on_page_sent(next);

@@ -43,6 +43,7 @@ impl StateChange {
         // progress advances.
         if self.has_new_catalog {
             state.reconcile(&self.config.source, &self.catalog);
+            state.note_streamed_tables(&self.catalog);
         }
         state.update_grant_waits(&self.catalog, self.server_time);
         for (oid, change) in &self.pins {

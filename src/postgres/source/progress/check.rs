@@ -171,7 +171,10 @@ impl Tracker {
                 // catalog's signature misses a grant through a role membership, and a renamed
                 // column if tables match a pattern. Those changes show only later, when the catalog
                 // is reread because of its age (`Catalog::is_stale`).
-                (has_activity || self.pinned.awaits_catalog_change()).then(|| Query::Catalog {
+                // The same holds for the deletions during a gap, which the server counts late.
+                let awaits_change = self.pinned.awaits_catalog_change()
+                    || self.state.awaits_deletion_counts(&self.catalog);
+                (has_activity || awaits_change).then(|| Query::Catalog {
                     current: Arc::clone(&self.catalog),
                     known: self.state.table_oids(),
                 })

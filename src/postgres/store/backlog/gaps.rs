@@ -1,8 +1,7 @@
 //! Describes a relay's gaps for operators: how many rows each pinned table has left, why it is
 //! pinned, and the fix.
 //!
-//! A slot that was recently replaced is reported as a gap too, because events that only the slot
-//! had are lost.
+//! A [`PossibleLoss`] is reported as a gap too, until an operator acknowledges it.
 
 use std::time::Duration;
 
@@ -13,13 +12,15 @@ use super::unsent::count_rows;
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::renamed_table_fix;
-use crate::postgres::state::{BackfillObstacle, Pin, State, TablePlan};
+use crate::postgres::state::{
+    BackfillObstacle, Pin, PossibleLoss, PossibleLossCause, State, TablePlan,
+};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::{CHECK, INIT, RECOVER};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::status::state::ReportedFailure;
 
-/// A table whose unprocessed rows wait for a backfill or an operator.
+/// A table whose unprocessed rows wait for a backfill or an operator, or a possible loss.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct TableGap {
@@ -30,6 +31,8 @@ pub struct TableGap {
     pub reason: String,
     /// What the operator must run; `None` if the relay repairs the gap automatically.
     pub fix: Option<String>,
+    /// Whether no rows wait, but events may have been lost.
+    pub is_loss: bool,
     /// The failure that keeps the table from being read, if `reason` ends with one.
     #[serde(skip)]
     pub failure: Option<ReportedFailure>,
@@ -38,17 +41,66 @@ pub struct TableGap {
 const MAX_COUNTED_ROWS: u64 = 100_000;
 /// After this time, the remaining tables are reported without a count.
 const COUNT_TIME_BUDGET: Duration = Duration::from_secs(3);
-/// How long a replaced slot is reported, although its tables are backfilled sooner.
-const REPLACED_SLOT_REPORT_SECONDS: f64 = 3600.0;
+
+impl TableGap {
+    pub fn of_loss(loss: &PossibleLoss) -> Self {
+        let detected =
+            format!("detected at {}", loss.detected_at.format_to_minute(Timestamp::now()));
+        let slot_reason = |cause: &str| {
+            format!(
+                "the slot was {cause} ({detected}); rows are backfilled, but deleted rows and \
+                 logical messages that it skipped are lost"
+            )
+        };
+        let reason = match loss.cause {
+            PossibleLossCause::SlotInvalidated => {
+                slot_reason("invalidated by PostgreSQL and recovered automatically")
+            }
+            PossibleLossCause::SlotReplaced => {
+                slot_reason("recreated or advanced by another client")
+            }
+            PossibleLossCause::DeletedInGap => format!(
+                "rows were deleted around a time when the slot may not have streamed the table \
+                 ({detected}), and a backfill cannot send deleted rows"
+            ),
+            PossibleLossCause::UnknownDeletions => format!(
+                "the slot may not have streamed the table for a while ({detected}), and the \
+                 server's statistics cannot tell whether rows were deleted meanwhile"
+            ),
+            PossibleLossCause::DeletedBeforePoll => format!(
+                "rows were deleted before polling could see them ({detected}): the server counts \
+                 inserts and deletions, but the relay has found no row"
+            ),
+        };
+        let remedy = match loss.cause {
+            PossibleLossCause::DeletedBeforePoll => {
+                "leave the deleting to `retention`, or set `source.postgres.mode: wal`; then "
+            }
+            _ => "",
+        };
+        Self {
+            table: loss.table.as_ref().map(ToString::to_string),
+            reason,
+            fix: Some(format!("{remedy}acknowledge this with `{RECOVER}`")),
+            is_loss: true,
+            ..Self::default()
+        }
+    }
+
+    /// Whether this is a possible loss in one table, as opposed to the whole slot.
+    pub fn is_table_loss(&self) -> bool {
+        self.is_loss && self.table.is_some()
+    }
+}
 
 impl State {
     /// Whether [`State::gaps`] can report anything.
     pub fn may_have_gaps(&self) -> bool {
-        self.replaced_slot_gap().is_some()
+        !self.possible_losses(Timestamp::now()).is_empty()
             || self.registry.tables.values().any(|entry| entry.pin.is_some())
     }
 
-    /// Returns a gap for a recently replaced slot, and one for each pinned table that may have rows
+    /// Returns a gap for each possible loss, and one for each pinned table that may have rows
     /// left to send. `role` is the relay's database role, which the fixes name.
     pub async fn gaps(
         &self,
@@ -58,7 +110,8 @@ impl State {
         role: &str,
     ) -> Vec<TableGap> {
         let began = Instant::now();
-        let mut gaps = Vec::from_iter(self.replaced_slot_gap());
+        let losses = self.possible_losses(Timestamp::now());
+        let mut gaps: Vec<_> = losses.iter().map(TableGap::of_loss).collect();
         for (oid, entry) in &self.registry.tables {
             let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
             let rows = if began.elapsed() < COUNT_TIME_BUDGET {
@@ -87,28 +140,6 @@ impl State {
              or stop relaying it with `{INIT} --prune`",
             table.name
         )
-    }
-
-    /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced
-    /// within the last `REPLACED_SLOT_REPORT_SECONDS`.
-    pub fn replaced_slot_gap(&self) -> Option<TableGap> {
-        let detected_at = self.checkpoint.replaced_at.filter(|detected_at| {
-            Timestamp::now().seconds_since(*detected_at) < REPLACED_SLOT_REPORT_SECONDS
-        })?;
-        let cause = match self.checkpoint.was_invalidated {
-            true => "invalidated by PostgreSQL and recovered automatically",
-            false => "recreated or advanced by another client",
-        };
-        let reason = format!(
-            "the slot was {cause} (detected at {}); rows are backfilled, but deleted rows and \
-             logical messages that it skipped are lost",
-            detected_at.format_time_of_day()
-        );
-        Some(TableGap {
-            reason,
-            fix: Some(format!("acknowledge this with `{RECOVER}`")),
-            ..TableGap::default()
-        })
     }
 
     /// Describes the gap of a pinned table, without counting its rows.

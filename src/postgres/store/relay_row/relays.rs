@@ -29,9 +29,11 @@ WHERE class.oid = ANY ($1::bigint[]::oid[])";
 
 /// An SQL expression that combines the epoch and registry of all relays. It changes when a relay is
 /// added, starts a session, is recovered or registers a table, but not when one merely advances.
+/// The registry's counts of deletions are left out, because they change all the time, and so are
+/// the extra rows.
 const REVISION_SQL: &str = "\
-(SELECT string_agg(concat(slot, ':', CASE WHEN slot LIKE '%/state' THEN hashtextextended(resend::text, 0) ELSE epoch END), ',' ORDER BY slot)
- FROM pgoutbox.relay)";
+(SELECT string_agg(concat(slot, ':', CASE WHEN slot LIKE '%/state' THEN hashtextextended((resend - 'deletions')::text, 0) ELSE epoch END), ',' ORDER BY slot)
+ FROM pgoutbox.relay WHERE slot NOT LIKE '%/%/state')";
 
 /// Returns an SQL condition that holds only while no relay has been added, started a session, been
 /// recovered or changed its registry. Those are the changes that can make a processed row

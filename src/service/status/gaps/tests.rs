@@ -18,7 +18,7 @@ const RECOVER: &str = "`pgoutbox recover`";
 fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
     let table = Some(table.to_owned());
     let fix = fix.map(str::to_owned);
-    TableGap { table, rows, reason: "added late".to_owned(), fix, failure: None }
+    TableGap { table, rows, reason: "added late".to_owned(), fix, ..TableGap::default() }
 }
 
 /// Returns the status of a streaming relay whose latest sample of the database has these gaps.

@@ -198,7 +198,7 @@ impl StateReason {
 fn stall(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     let silence = monitor.silence.filter(|silence| silence.is_stall(relay, Timestamp::now()))?;
     // A gap can hold up the stream, and is a problem of its own.
-    if !monitor.gaps.is_empty() {
+    if monitor.gaps.iter().any(|gap| !gap.is_loss) {
         return None;
     }
 
@@ -522,8 +522,9 @@ fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
     let gaps = RankedGaps::outside_backfill(monitor);
     let (gap, cause) = gaps.most_urgent()?;
     let tables_need_no_operator =
-        monitor.gaps.iter().all(|gap| gap.table.is_none() || gap.fix.is_none());
+        monitor.gaps.iter().all(|gap| gap.table.is_none() || gap.is_loss || gap.fix.is_none());
     let (severity, effect) = match gap.fix {
+        Some(_) if gap.is_table_loss() => (Critical, "the events of deleted rows are never sent"),
         // Only the slot's gap needs an operator. The tables are backfilled automatically, but that
         // cannot find deleted rows.
         Some(_) if tables_need_no_operator => {
