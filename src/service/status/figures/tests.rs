@@ -600,6 +600,7 @@ fn faults_of_the_slot_walsender_and_publication_are_reported() {
 #[test]
 fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     let gap = |table: &str, fix: Option<&str>| TableGap {
+        is_loss: false,
         table: Some(table.to_owned()),
         rows: Some(20),
         reason: "no order column".to_owned(),
