@@ -189,7 +189,9 @@ pub async fn clean(
         })),
         ..CleaningReport::default()
     };
-    Ok(retention::clean(&connection, keep, dry_run).await?.into_iter().map(report).collect())
+    // An operator may clean whichever process holds the lease.
+    let lease = None;
+    Ok(retention::clean(&connection, keep, dry_run, lease).await?.into_iter().map(report).collect())
 }
 
 /// The plan of `pgoutbox drop` for a group.

@@ -14,6 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::offset::{Cursor, in_future};
 use super::preflight::{GroupConnection, Outcome, fail_on_first_error};
+use super::retention::LatestLease;
 pub use super::session::CassandraSource;
 use super::session::SessionResources;
 use super::setup;
@@ -43,6 +44,8 @@ static LAST_OWNER: parking_lot::Mutex<Option<String>> = parking_lot::Mutex::new(
 #[derive(Debug)]
 pub struct Cassandra {
     pub config: CassandraConfig,
+    /// Lets retention find out whether it may delete rows.
+    pub latest_lease: LatestLease,
     /// Detects that another instance has stopped renewing the lease.
     expiry: LeaseExpiry,
     /// Identifies the locks that this process has taken. It is kept across sessions.
@@ -82,6 +85,7 @@ impl Backend for Cassandra {
             failure = renew(&lease, &stored) => return Err(failure),
         };
         lease.lock().await.save(&progress).await?;
+        self.latest_lease.record(Arc::clone(&lease));
         info!(group = self.config.group, shard = self.config.shard().index, "acquired the lease");
 
         // `progress.position` is a page number. The 0 is `Position::sequence`.
@@ -133,7 +137,12 @@ impl Backend for Cassandra {
 impl Cassandra {
     /// Creates the backend without connecting to the cluster.
     pub fn new(config: &CassandraConfig) -> Self {
-        Self { config: config.clone(), expiry: LeaseExpiry::default(), locks: OwnLocks::default() }
+        Self {
+            config: config.clone(),
+            latest_lease: LatestLease::default(),
+            expiry: LeaseExpiry::default(),
+            locks: OwnLocks::default(),
+        }
     }
 
     /// Stands by until the lease can be taken, and returns it with the progress that it stores.

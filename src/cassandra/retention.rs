@@ -6,9 +6,11 @@
 //! many. So this module deletes only whole buckets or ranges of offsets, which every consumer has
 //! already passed.
 //!
-//! The submodule `consumers` determines which rows each consumer of a topic still needs.
+//! The submodule `consumers` determines which rows each consumer of a topic still needs, and
+//! `latest_lease` whether the background task may delete any.
 
 mod consumers;
+mod latest_lease;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,10 +18,11 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use self::consumers::Consumers;
 pub use self::consumers::KeptMinute;
+pub use self::latest_lease::LatestLease;
 use super::audit;
 use super::client::{Consistency, Param, Query, identifier};
 use super::offset::{Cursor, Offset, OffsetOrder, ago, minute_of, minute_start};
@@ -31,6 +34,7 @@ use crate::config::{Buckets, CassandraConfig};
 use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
+use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 
 /// The background task runs this many times per retention period, and at least every
@@ -50,10 +54,13 @@ pub struct CleanedTopic {
 
 /// Deletes the consumed rows of the configured topics that are older than `keep`. A dry run only
 /// counts them.
+///
+/// The background task passes its `lease`, and the cleaning then ends once that is not current.
 pub async fn clean(
     connected: &GroupConnection,
     keep: Duration,
     is_dry_run: bool,
+    lease: Option<&LatestLease>,
 ) -> Result<Vec<CleanedTopic>, Failure> {
     let outbox = &connected.outbox;
     let began = Timestamp::now();
@@ -69,6 +76,13 @@ pub async fn clean(
         {
             let mut consumers = Consumers::read(connected, topic).await?;
             let (rows, strays) = scan_minute(outbox, topic, minute, &mut consumers).await?;
+            if let Some(lease) = lease
+                && !lease.is_current(connected).await?
+            {
+                reports.push(report);
+                return Ok(reports);
+            }
+
             // Keep the minute if a consumer still needs some of its rows, or if it has stray rows
             // that were never delivered.
             report.kept = consumers.reason_to_keep();
@@ -197,12 +211,12 @@ async fn delete_minute(
     client.run_all(name, &queries, Consistency::All).await.map(drop)
 }
 
-/// Starts a task that cleans periodically, until the returned `JoinSet` is dropped. Only the active
-/// instance of the first shard cleans, and only if retention is configured.
+/// Starts a task that cleans periodically, until the returned `JoinSet` is dropped. Only the
+/// process that ran the first shard's latest session cleans, and only if retention is configured.
 pub fn start(
     cassandra: &CassandraConfig,
     metrics: Arc<Metrics>,
-    is_standby: impl Fn() -> bool + Send + 'static,
+    lease: LatestLease,
 ) -> JoinSet<()> {
     let cassandra = cassandra.clone();
     let mut task = JoinSet::new();
@@ -211,20 +225,12 @@ pub fn start(
         return task;
     }
 
+    let interval = (keep / CLEANINGS_PER_PERIOD).min(MAX_CLEANING_INTERVAL);
     task.spawn(async move {
         loop {
-            sleep((keep / CLEANINGS_PER_PERIOD).min(MAX_CLEANING_INTERVAL)).await;
-            if is_standby() {
-                // A standby does not clean, so it would report its last findings forever.
-                metrics.cleaning.overdue_rows.set(0);
-                continue;
-            }
-            let connect_and_clean = async {
-                let connected = GroupConnection::open(&cassandra).await?;
-                let is_dry_run = false;
-                clean(&connected, keep, is_dry_run).await
-            };
-            match connect_and_clean.await {
+            // Tests can shorten the interval through `sabotage::max_wait`.
+            sleep(interval.min(sabotage::max_wait())).await;
+            match clean_in_background(&cassandra, keep, &lease).await {
                 Ok(reports) => log_and_update_metrics(&reports, &metrics),
                 Err(failure) => {
                     warn!(%failure, fix = failure.known_fix(), "cannot delete old rows");
@@ -233,6 +239,23 @@ pub fn start(
         }
     });
     task
+}
+
+/// Cleans once. Returns no reports if that is left to another process.
+async fn clean_in_background(
+    cassandra: &CassandraConfig,
+    keep: Duration,
+    lease: &LatestLease,
+) -> Result<Vec<CleanedTopic>, Failure> {
+    if lease.has_had_session() {
+        let connected = GroupConnection::open(cassandra).await?;
+        if lease.is_current(&connected).await? {
+            let is_dry_run = false;
+            return clean(&connected, keep, is_dry_run, Some(lease)).await;
+        }
+    }
+    debug!("leaving retention to the process that ran the latest session");
+    Ok(Vec::new())
 }
 
 fn log_and_update_metrics(reports: &[CleanedTopic], metrics: &Metrics) {

@@ -87,21 +87,22 @@ impl AnyBackend {
         metrics: Arc<Metrics>,
         status: Receiver<RelayStatus>,
     ) -> Box<dyn Any> {
-        // The jobs follow the relay's status, so that a standby instance leaves their work to the
-        // active one.
-        let relay_status = status.clone();
-        let is_standby = move || relay_status.borrow().is_standing_by();
         match self {
             Self::Postgres(postgres) => {
-                let config = &config.for_postgres(&postgres.source);
-                let auditor = Auditor::start(config, &postgres.settings, is_standby.clone());
-                let mover = start_mover(config, &postgres.settings, Arc::clone(&metrics), status);
-                let cleaner = Cleaner::start(config, &postgres.settings, metrics, is_standby);
+                let Postgres { source, settings, latest_session, .. } = &**postgres;
+                let config = &config.for_postgres(source);
+                let relay_status = status.clone();
+                let is_standby = move || relay_status.borrow().is_standing_by();
+                let auditor = Auditor::start(config, settings, latest_session.clone());
+                let mover = start_mover(config, settings, Arc::clone(&metrics), status);
+                let cleaner =
+                    Cleaner::start(config, settings, metrics, latest_session.clone(), is_standby);
                 Box::new((cleaner, auditor, mover))
             }
             #[cfg(feature = "cassandra")]
             Self::Cassandra(cassandra) => {
-                Box::new(crate::cassandra::retention::start(&cassandra.config, metrics, is_standby))
+                let lease = cassandra.latest_lease.clone();
+                Box::new(crate::cassandra::retention::start(&cassandra.config, metrics, lease))
             }
         }
     }

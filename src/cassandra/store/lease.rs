@@ -125,6 +125,12 @@ impl Lease {
         self.owner.as_deref()
     }
 
+    /// Whether `row` shows that no other handle has written since this one took the lease. A
+    /// released lease has no owner, so only its version tells who released it.
+    pub fn was_last_to_write(&self, row: &LeaseRow) -> bool {
+        row.owner == self.stored_owner && (row.owner.is_some() || row.version == self.version)
+    }
+
     /// Stores the progress, which also renews the lease.
     pub async fn save(&mut self, progress: &Progress) -> Result<(), Failure> {
         // The progress is stored in `meta`, so the row's `body` column is not needed.

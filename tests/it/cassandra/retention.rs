@@ -3,10 +3,13 @@
 //! The fixture sweeps after one second and after one hour. `clean` keeps a row until the last
 //! sweep, so a test sets `sweeps` to `1s` to allow a deletion.
 
+use serde_json::json;
+
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, exit_code_and_output,
     run_successfully,
 };
+use crate::common::port::free_port;
 use crate::support::{OutboxRow, Relay, Settings, wait_until};
 
 async fn remaining_event_numbers(fixture: &Fixture) -> Vec<u32> {
@@ -177,4 +180,44 @@ async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
     fixture.keyspace.insert(OutboxRow::aged(3, 1, 300)).await;
     let _relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1s")).await;
     fixture.assert_delivered(&[1, 2, 3]);
+}
+
+/// The second instance has a webhook that refuses connections, so it never asks for the lease.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_process_that_ran_the_latest_session_deletes_in_the_background() {
+    let fixture = Fixture::without_group().await;
+    fixture.keyspace.insert(OutboxRow::aged(1, 0, 900)).await;
+    fixture.insert(2, 0).await;
+    let without_retention = fixture.settings_with_source_option("sweeps", "1s");
+    let with_retention = without_retention
+        .clone()
+        .with("source.cassandra.retention.keep", "5m")
+        .with_free_http_port()
+        .with_short_waits();
+    run_successfully(&without_retention, "init");
+    let mut active = Relay::streaming(&without_retention).await;
+    wait_until("row 1 to be deletable", async || {
+        let (_exit_code, output) = exit_code_and_output(&with_retention, "clean --dry-run --json");
+        let report: serde_json::Value = serde_json::from_str(&output).ok()?;
+        (report["tables"][0]["rows"] == 1).then_some(())
+    })
+    .await;
+
+    let closed_webhook = json!({"http": {"url": format!("http://127.0.0.1:{}", free_port())}});
+    let unready_settings = with_retention
+        .clone()
+        .with_free_http_port()
+        .with("sinks.events", closed_webhook)
+        .with("routes", json!([{"path": "/"}]));
+    let unready = Relay::start_with(&unready_settings, &[], &[("PGOUTBOX_LOG", "debug")]);
+    wait_until("the second instance's first run", async || {
+        let log = unready.log();
+        (log.contains("leaving retention") || log.contains("deleted old rows")).then_some(())
+    })
+    .await;
+    assert_eq!(remaining_event_numbers(&fixture).await, [1, 2]);
+
+    active.terminate().await;
+    Relay::streaming(&with_retention).await.wait_for_log(&["deleted old rows"]).await;
+    assert_eq!(remaining_event_numbers(&fixture).await, [2]);
 }

@@ -13,6 +13,7 @@ use super::Audit;
 use super::run::{AuditRuns, RUN_INTERVAL};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Connector, Settings, SqlSession};
+use crate::postgres::jobs::LatestSession;
 use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::{StoredState, amend_state};
@@ -29,11 +30,11 @@ pub struct Auditor {
 }
 
 impl Auditor {
-    /// Spawns the task, which skips its runs while this instance is a standby.
+    /// Spawns the task, which skips its runs unless this process ran the relay's latest session.
     pub fn start(
         config: &Config<PostgresConfig>,
         settings: &Settings,
-        is_standby: impl Fn() -> bool + Send + 'static,
+        latest_session: LatestSession,
     ) -> Self {
         let source = config.source.clone();
         let session = Connector::new(config, settings).session("audit");
@@ -47,10 +48,11 @@ impl Auditor {
             let mut delay = FIRST_RUN_DELAY;
             loop {
                 sleep(delay.min(sabotage::max_wait())).await;
-                if is_standby() {
+                // An instance that has never had a session needs no connection to know that.
+                if latest_session.epoch().is_none() {
                     continue;
                 }
-                if let Err(failure) = run_once(&mut runs, &source, slot).await {
+                if let Err(failure) = run_once(&mut runs, &source, slot, &latest_session).await {
                     debug!(%failure, "audit postponed");
                 }
                 runs.audit.session.close();
@@ -67,8 +69,12 @@ async fn run_once(
     runs: &mut AuditRuns,
     source: &PostgresConfig,
     slot: &str,
+    latest_session: &LatestSession,
 ) -> Result<(), Failure> {
     let session = runs.audit.session.get().await?;
+    if !latest_session.is_current(session).await? {
+        return Ok(());
+    }
     // With `None` as the role, this checks the session's own privileges.
     if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
         return Ok(());
@@ -79,7 +85,7 @@ async fn run_once(
     if source.sharding.own_shard.index != 0 {
         return Ok(());
     }
-    runs.run().await
+    runs.run(latest_session).await
 }
 
 /// Sets the receipt horizon to the current time for each table that lacks one, if the relay stores

@@ -17,6 +17,7 @@ use super::Audit;
 use super::scope::AuditScope;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
+use crate::postgres::jobs::LatestSession;
 use crate::postgres::state::State;
 use crate::postgres::store::amend_state;
 use crate::postgres::store::receipts::{self, AuditProgress, ReceiptSource, UnaccountedRow};
@@ -96,15 +97,20 @@ impl Expiry {
 
     /// Advances the tables' receipt horizons in every shard, to the times that `horizons` gives by
     /// table OID. Then deletes the receipts that no row needs.
+    ///
+    /// Fails if another process has taken over, because its configuration may keep receipts longer.
     pub(super) async fn apply(
         &self,
         audit: &mut Audit,
         horizons: &BTreeMap<u32, Timestamp>,
+        latest_session: &LatestSession,
     ) -> Result<(), Failure> {
         if self.expired.is_empty() && horizons.is_empty() {
             return Ok(());
         }
         let scope = audit.scope().await?;
+        // This follows the read of `scope`, whose epochs fence the writes of the horizons.
+        require_current(latest_session, audit.session.get().await?).await?;
         let mut states = Vec::new();
         // A state that was copied from another database does not show which receipts its shard
         // needs, so none are deleted until `pgoutbox recover` has run.
@@ -150,7 +156,9 @@ impl Expiry {
             // on the server.
             loop {
                 let began = Instant::now();
-                let has_more = receipts::expire(audit.session.get().await?, source, before).await?;
+                let session = audit.session.get().await?;
+                require_current(latest_session, session).await?;
+                let has_more = receipts::expire(session, source, before).await?;
                 if !has_more {
                     break;
                 }
@@ -204,6 +212,17 @@ impl<'a> ReceiptOwners<'a> {
         // any table.
         self.scope.states().flat_map(State::table_oids).collect()
     }
+}
+
+/// Fails unless this process ran the relay's latest session.
+async fn require_current(
+    latest_session: &LatestSession,
+    session: &SqlSession,
+) -> Result<(), Failure> {
+    if latest_session.is_current(session).await? {
+        return Ok(());
+    }
+    Err(Failure::transient("another session has taken over during the audit"))
 }
 
 /// Returns the earliest receipt horizon of these tables in any shard.

@@ -18,6 +18,7 @@ use super::expiry::Expiry;
 use super::scope::AuditScope;
 use super::table_audit::{AuditCursor, TableAudit};
 use crate::postgres::client::{CANCELED, LOCK_NOT_AVAILABLE, is_persistent};
+use crate::postgres::jobs::LatestSession;
 use crate::postgres::store::receipts::{
     AuditProgress, MAX_UNACCOUNTED, UnaccountedRow, current_receipt_horizon,
 };
@@ -62,8 +63,8 @@ impl AuditRuns {
         Self { audit, running: BTreeMap::new(), server_run: None, failing: BTreeSet::new() }
     }
 
-    /// Audits once.
-    pub(super) async fn run(&mut self) -> Result<(), Failure> {
+    /// Audits once. Receipts expire only while `latest_session` is current.
+    pub(super) async fn run(&mut self, latest_session: &LatestSession) -> Result<(), Failure> {
         let server_run = ServerRun::read(self.audit.session.get().await?).await?;
         let previous_run = self.server_run.replace(server_run.clone());
         if previous_run != Some(server_run) {
@@ -81,7 +82,7 @@ impl AuditRuns {
             AuditRun { scope, now, cursors: BTreeMap::new(), horizons: expiry.due_horizons() };
         self.begin_scans(&mut run, &unaccounted).await?;
         self.continue_scans(&mut run).await?;
-        expiry.apply(&mut self.audit, &run.horizons).await?;
+        expiry.apply(&mut self.audit, &run.horizons, latest_session).await?;
         self.store_progress(&run).await
     }
 

@@ -3,6 +3,9 @@
 //! In each periodic run, the task creates upcoming daily partitions, runs a pass over
 //! each table, and logs why any expired rows must be kept. It has a connection of its own, which it
 //! closes between runs.
+//!
+//! The task deletes rows and drops partitions only while its [`LatestSession`] is current. It
+//! creates partitions even without a session, because the application needs them for its inserts.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use super::table::{CleanedTable, CleaningMethod};
 use super::work::{Cleaning, CleaningStep};
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{Connector, LOCK_NOT_AVAILABLE, RenewedSession, Settings};
+use crate::postgres::jobs::LatestSession;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::StateFormat;
@@ -32,9 +36,8 @@ const MAX_RUN_INTERVAL: Duration = Duration::from_secs(3600);
 /// only a small fraction.
 const RUNS_PER_RETENTION_PERIOD: u32 = 24;
 
-/// How often a standby checks whether it has taken over. The first run waits this long too,
-/// because a starting instance may turn out to be a standby.
-const STANDBY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the task checks whether this instance has taken over, or has become a standby.
+const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest wait for the next run after a table was locked, or was first seen with unprocessed
 /// expired rows.
@@ -51,12 +54,13 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// Spawns the task on the current runtime. A standby instance leaves the cleaning to the active
-    /// one.
+    /// Spawns the task on the current runtime. A standby instance leaves all of its work to the
+    /// active one.
     pub fn start(
         config: &Config<PostgresConfig>,
         settings: &Settings,
         metrics: Arc<Metrics>,
+        latest_session: LatestSession,
         is_standby: impl Fn() -> bool + Send + 'static,
     ) -> Self {
         let mut task = JoinSet::new();
@@ -69,6 +73,8 @@ impl Cleaner {
                 slot,
                 metrics,
                 session: Connector::new(config, settings).session("cleaning"),
+                latest_session,
+                awaits_session: false,
                 last_warnings: HashMap::new(),
                 tables_with_backlog: HashSet::new(),
                 needs_recheck: false,
@@ -96,6 +102,10 @@ struct CleanerTask {
     slot: String,
     metrics: Arc<Metrics>,
     session: RenewedSession,
+    latest_session: LatestSession,
+    /// Whether this run has found that it may not delete. The next run then begins as soon as this
+    /// process starts a session.
+    awaits_session: bool,
     /// The last warning for each table and subject, so that it is not repeated in every run.
     last_warnings: HashMap<(TableName, WarningSubject), String>,
     /// The tables that had unprocessed expired rows when they were last cleaned.
@@ -107,15 +117,16 @@ struct CleanerTask {
 impl CleanerTask {
     async fn run(mut self, is_standby: impl Fn() -> bool) {
         let mut failures = 0;
-        sleep(STANDBY_CHECK_INTERVAL).await;
         loop {
             if is_standby() {
                 // A standby does not clean, so it would report its last findings forever.
                 self.metrics.cleaning.overdue_rows.set(0);
                 self.metrics.cleaning.missing_partitions.set(0);
-                sleep(STANDBY_CHECK_INTERVAL).await;
+                sleep(TAKEOVER_CHECK_INTERVAL).await;
                 continue;
             }
+            let epoch_before_run = self.latest_session.epoch();
+            self.awaits_session = false;
             let result = self.run_once().await;
             self.session.close();
             let pause = match result {
@@ -131,7 +142,10 @@ impl CleanerTask {
             };
             let next_run_at = Instant::now() + pause;
             while Instant::now() < next_run_at && !is_standby() {
-                sleep_until(next_run_at.min(Instant::now() + STANDBY_CHECK_INTERVAL)).await;
+                sleep_until(next_run_at.min(Instant::now() + TAKEOVER_CHECK_INTERVAL)).await;
+                if self.awaits_session && self.latest_session.epoch() != epoch_before_run {
+                    break;
+                }
             }
         }
     }
@@ -201,9 +215,12 @@ impl CleanerTask {
     }
 
     /// Deletes the table's expired rows. Returns `None` if the table has no retention, does not
-    /// exist, is managed by pg_partman, or is being cleaned by another process.
+    /// exist, is managed by pg_partman, or is left to another process.
     async fn clean(&mut self, config: &TableConfig) -> Result<Option<CleaningReport>, Failure> {
         let Some(retention) = &config.retention else { return Ok(None) };
+        if !self.may_delete().await? {
+            return Ok(None);
+        }
         let (session, mut verified_generation) = self.session.get_with_generation().await?;
         let source = &self.config.source;
         let table = CleanedTable::describe(session, source, config, retention).await?;
@@ -221,6 +238,11 @@ impl CleanerTask {
         }
 
         let step = loop {
+            // A pass deletes nothing if an epoch has changed since it was planned, but then plans
+            // again. Checking between its steps therefore leaves no gap for a takeover.
+            if !self.may_delete().await? {
+                break CleaningStep::Busy;
+            }
             let (session, generation) = self.session.get_with_generation().await?;
             // A new generation means that the session has reconnected, so `verify_server` must rule
             // out a restart or failover.
@@ -244,6 +266,21 @@ impl CleanerTask {
         // Any final step other than `Done` means that another process is cleaning the table, and
         // will finish the work.
         Ok((step == CleaningStep::Done).then_some(report))
+    }
+
+    /// Returns whether this process ran the relay's latest session. A negative answer holds for the
+    /// rest of the run.
+    async fn may_delete(&mut self) -> Result<bool, Failure> {
+        if self.awaits_session {
+            return Ok(false);
+        }
+        let session = self.session.get().await?;
+        if self.latest_session.is_current(session).await? {
+            return Ok(true);
+        }
+        debug!("leaving retention to the process that ran the latest session");
+        self.awaits_session = true;
+        Ok(false)
     }
 
     /// Logs a failure that concerns only this table, so that the other tables are still cleaned. A

@@ -1,0 +1,41 @@
+//! Decides whether a background job may delete rows by this relay's configuration.
+//!
+//! Instances can have different configurations, as in a rollout, and a deletion cannot be undone.
+//! So only the one that ran the latest session deletes, which the stored epoch proves. That session
+//! may have ended, so a halted relay continues until another process takes over.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::postgres::client::SqlSession;
+use crate::postgres::store::parked::EpochClaim;
+use crate::primitives::failure::Failure;
+
+/// The latest session that this process has run with its current configuration. Clones share their
+/// state.
+#[derive(Clone, Debug, Default)]
+pub struct LatestSession {
+    /// This is `None` before the first session.
+    claim: Arc<Mutex<Option<EpochClaim>>>,
+}
+
+impl LatestSession {
+    /// Records that a session has started under `claim`.
+    pub fn record(&self, claim: EpochClaim) {
+        *self.claim.lock() = Some(claim);
+    }
+
+    /// Returns the session's epoch, or `None` before the first session.
+    pub(super) fn epoch(&self) -> Option<i64> {
+        self.claim.lock().as_ref().map(|claim| claim.epoch)
+    }
+
+    /// Returns whether there was a session, and its epoch is still the stored one.
+    pub(super) async fn is_current(&self, session: &SqlSession) -> Result<bool, Failure> {
+        let has_epoch = self.claim.lock().as_ref().map(EpochClaim::has_epoch_sql);
+        let Some(has_epoch) = has_epoch else { return Ok(false) };
+        let sql = format!("SELECT {has_epoch}");
+        Ok(session.query_one("checking the relay's epoch", &sql, &[]).await?.get(0))
+    }
+}
