@@ -9,6 +9,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::Table;
 use super::column::TableColumn;
+use super::local_time::MAX_UTC_OFFSET;
 use crate::outbox::types;
 use crate::primitives::timestamp::Timestamp;
 
@@ -16,7 +17,7 @@ const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 /// The fractional digits of a timestamp column that declares no precision.
 const DEFAULT_TIMESTAMP_PRECISION: i32 = 6;
 /// How far a local time can be ahead of UTC.
-const MAX_UTC_OFFSET_MICROS: i64 = 14 * 3_600_000_000;
+const MAX_UTC_OFFSET_MICROS: i64 = MAX_UTC_OFFSET.as_secs().cast_signed() * 1_000_000;
 
 /// The column that says when a row was inserted.
 #[derive(Clone, Debug)]

@@ -9,6 +9,8 @@
 mod concurrent_writers;
 mod daily_partitions;
 mod frameworks;
+mod instances;
+mod local_time;
 mod quoted_names;
 mod rows;
 

@@ -88,13 +88,22 @@ async fn check_retention(
     }
 
     let keep = show_duration(table_to_clean.keep);
+    let margin = if table_to_clean.local_time_margin.is_zero() {
+        String::new()
+    } else {
+        let margin = show_duration(table_to_clean.local_time_margin);
+        format!(", plus {margin} because the time column has no time zone")
+    };
     Ok(Some(match table_to_clean.method {
-        CleaningMethod::Delete => {
-            Finding::ok(subject, format!("processed rows are deleted once they are {keep} old"))
-        }
+        CleaningMethod::Delete => Finding::ok(
+            subject,
+            format!("processed rows are deleted once they are {keep} old{margin}"),
+        ),
         CleaningMethod::DropDailyPartitions => Finding::ok(
             subject,
-            format!("daily partitions are dropped once they are {keep} old and fully processed"),
+            format!(
+                "daily partitions are dropped once they are {keep} old and fully processed{margin}"
+            ),
         ),
         CleaningMethod::Partman => {
             let message = "is managed by pg_partman, which applies its own `retention` even to \

@@ -14,60 +14,20 @@ use crate::report::finding::Finding;
 
 const CREATED_AT: &str = "created_at";
 
-/// Returns the database's default time zone, or no row if its offset from UTC is zero all year.
-///
-/// The query estimates the zone of the application's sessions. It cannot use the current setting,
-/// because the relay sets its own SQL sessions to UTC. It takes the first of these that exists:
-///
-/// 1. The setting for all roles (`setrole = 0`) in this database, or else in all databases
-///    (`setdatabase = 0`).
-/// 2. `reset_val`, the zone that this session had at login. It comes last because it may be
-///    specific to the relay's role.
-///
-/// The final condition compares the zone with UTC in each month of the next year, to account for
-/// daylight saving time.
-const LOCAL_ZONE: &str = "\
-SELECT name FROM coalesce(
-    (SELECT split_part(setting, '=', 2)
-     FROM pg_db_role_setting, unnest(setconfig) AS setting
-     WHERE setrole = 0 AND setting ILIKE 'timezone=%'
-       AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
-     ORDER BY setdatabase DESC LIMIT 1),
-    (SELECT reset_val FROM pg_settings WHERE name = 'TimeZone')) AS default_zone (name)
-WHERE EXISTS (SELECT FROM generate_series(now(), now() + interval '1 year', '1 month') AS moment
-              WHERE moment AT TIME ZONE name <> moment AT TIME ZONE 'UTC')";
-
-/// Returns a row if column `$3` of table `$1.$2` is a `timestamp`, unless its default converts to
-/// UTC. The regular expression recognizes such a default by a quoted zone name like `'UTC'` or
-/// `'Etc/GMT'`.
-const HOLDS_LOCAL_TIME: &str = "\
-SELECT FROM pg_class AS class
-JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
-JOIN pg_attribute ON attrelid = class.oid AND attname = $3::text::name
-LEFT JOIN pg_attrdef ON adrelid = class.oid AND adnum = attnum
-WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name
-  AND atttypid = 'timestamp'::regtype
-  AND coalesce(pg_get_expr(adbin, adrelid), '') !~* $$'(etc/)?(utc|gmt)'$$";
-
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let mut findings = Vec::new();
-    let Some(zone) = session.query_opt("reading the time zone", LOCAL_ZONE, &[]).await? else {
-        return Ok(findings);
-    };
-    let zone: &str = zone.get(0);
-
     let catalog = context.catalog().await?;
     for table in &publication::configured_tables(session, &config.source).await? {
         let name = TableName::from(table);
         let Some(table) = catalog.find(table) else { continue };
         for (column, effect) in time_columns(table) {
-            if holds_local_time(session, &name, column).await? {
+            if let Some(zone) = local_zone(session, table, column).await? {
                 let message = format!(
                     "column `{column}` is a `timestamp` without time zone and is read as UTC, but \
-                     the database's time zone is `{zone}`: if it holds local time, {effect}"
+                     the database's time zone is `{zone}`: because it may hold local time, {effect}"
                 );
-                let fix = time_zone_fix(session, &name, column, zone).await?;
+                let fix = time_zone_fix(session, &name, column, &zone).await?;
                 findings.push(Finding::warning(format!("table `{name}`"), message).fix(fix));
             }
         }
@@ -75,11 +35,10 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     Ok(findings)
 }
 
-/// Returns the columns that give a row's age, each with a description of what goes wrong if it is
-/// misread.
+/// Returns the columns that give a row's age, each with the consequence of its uncertain time zone.
 fn time_columns(table: &Table) -> Vec<(&str, String)> {
-    let resend = "`resend` selects the wrong time range";
-    let retention = "`retention` deletes processed rows too early or too late";
+    let resend = "`resend` selects a time range in both zones";
+    let retention = "`retention` keeps rows longer than `keep`";
     let created_at = table.resolver.current_name(CREATED_AT);
     let retention_column = table
         .config
@@ -95,16 +54,21 @@ fn time_columns(table: &Table) -> Vec<(&str, String)> {
     }
 }
 
-async fn holds_local_time(
+/// Returns the time zone in which the application probably writes `column`. Returns `None` if the
+/// column is not a `timestamp`, or if that zone's offset from UTC is zero all year.
+async fn local_zone(
     session: &SqlSession,
-    table: &TableName,
+    table: &Table,
     column: &str,
-) -> Result<bool, Failure> {
-    let error_context = format!("reading the type of `{column}` in `{table}`");
-    let row = session
-        .query_opt(&error_context, HOLDS_LOCAL_TIME, &[&table.schema, &table.table, &column])
-        .await?;
-    Ok(row.is_some())
+) -> Result<Option<String>, Failure> {
+    let Some(zone) = table.local_zone_sql(column) else { return Ok(None) };
+    // The zone is compared with UTC in each month, to account for daylight saving time.
+    let sql = format!(
+        "SELECT zone_name FROM (SELECT {zone}) AS local_zone (zone_name)
+         WHERE EXISTS (SELECT FROM generate_series(now(), now() + interval '1 year', '1 month') AS moment
+                       WHERE moment AT TIME ZONE zone_name <> moment AT TIME ZONE 'UTC')"
+    );
+    Ok(session.query_opt("reading the time zone", &sql, &[]).await?.map(|row| row.get(0)))
 }
 
 /// Returns the fix: convert the column from the time zone `zone` to `timestamptz`, or write UTC to

@@ -6,6 +6,7 @@ use super::{ResendFilter, SelectedRow};
 use crate::outbox::{Role, RoleSource, Shape};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
+use crate::primitives::timestamp::Timestamp;
 
 /// Returns an SQL expression for a role's value as an operator would type it. The cast to `text`
 /// yields `true` instead of `t`, and removes the padding of a `char(n)`.
@@ -31,14 +32,12 @@ pub(super) fn includes_table(filter: &ResendFilter, name: &TableName) -> bool {
 /// Returns the SQL condition for the events of `table` that match `filter`.
 ///
 /// The other arguments are SQL too. `is_event` selects the rows that are the relay's events, and
-/// `key_parts` are the parts of the ordering key as text. Without a `time_column`, a filter by time
-/// matches nothing.
+/// `key_parts` are the parts of the ordering key as text.
 pub(super) fn filter_condition(
     table: &Table,
     is_event: &str,
     filter: &ResendFilter,
     key_parts: &[String],
-    time_column: Option<&str>,
 ) -> String {
     let shape = &*table.shape;
     let mut conditions = vec![is_event.to_owned()];
@@ -75,12 +74,44 @@ pub(super) fn filter_condition(
             conditions.push(format!("{} = {}", role_text(shape, type_role), literal(text)));
         }
     }
-    for (bound, comparison) in [(since, ">="), (until, "<")] {
-        let Some(bound) = bound else { continue };
-        conditions.push(match time_column {
-            Some(time) => format!("{time} {comparison} {}", literal(&bound.to_string())),
-            None => "false".to_owned(),
-        });
+    if since.is_some() || until.is_some() {
+        conditions.push(period_condition(table, *since, *until));
     }
     conditions.join(" AND ")
+}
+
+/// Returns the SQL condition for the rows that were created from `since` and before `until`. At
+/// least one bound must be given. Without a creation time, no row matches.
+///
+/// A column without a time zone may hold UTC or local time, so a row matches under either reading.
+fn period_condition(table: &Table, since: Option<Timestamp>, until: Option<Timestamp>) -> String {
+    let Some(column) = table.shape.created_at.and_then(|index| table.shape.columns.get(index))
+    else {
+        return "false".to_owned();
+    };
+    let time = escape_identifier(&column.name);
+    let between = |start: Option<String>, end: Option<String>| {
+        let start = start.map(|start| format!("{time} >= {start}"));
+        let end = end.map(|end| format!("{time} < {end}"));
+        Vec::from_iter(start.into_iter().chain(end)).join(" AND ")
+    };
+
+    let quoted = |bound: Timestamp| literal(&bound.to_string());
+    let in_utc = between(since.map(quoted), until.map(quoted));
+    let Some(zone) = table.local_zone_sql(&column.name) else { return in_utc };
+
+    // An hour of local time repeats when daylight saving time ends. Each bound is therefore also
+    // converted with the offset that applies one hour into the period, and the wider result counts.
+    let local_bound = |bound: Timestamp, wider: &str, inward: &str| {
+        format!(
+            "(SELECT {wider}(moment AT TIME ZONE zone_name, ((moment + inward) AT TIME ZONE zone_name) - inward)
+              FROM (SELECT {}::timestamptz, interval '{inward}', {zone}) AS bound (moment, inward, zone_name))",
+            quoted(bound)
+        )
+    };
+    let in_local_time = between(
+        since.map(|since| local_bound(since, "least", "1 hour")),
+        until.map(|until| local_bound(until, "greatest", "-1 hour")),
+    );
+    format!("({in_utc} OR {in_local_time})")
 }

@@ -258,7 +258,7 @@ impl ResendTable {
             key,
             // A row whose order is unknown has the place 0.
             place: place.map_or("0::bigint".to_owned(), |place| format!("coalesce({place}, 0)")),
-            condition: filter_condition(&table, &are_events, filter, &parts, time.as_deref()),
+            condition: filter_condition(&table, &are_events, filter, &parts),
             are_events,
             id,
             key_columns,

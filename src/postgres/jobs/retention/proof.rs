@@ -83,7 +83,7 @@ impl ReceiptProof {
         }
 
         // `current_receipt_horizon` is called only to read the server's clock.
-        let keep_micros = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
+        let keep_micros = i64::try_from(table.expiry_age().as_micros()).unwrap_or(i64::MAX);
         let now = receipts::current_receipt_horizon(session).await?.time;
         let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep_micros).max(0));
         let is_expired =

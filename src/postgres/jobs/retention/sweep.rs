@@ -162,8 +162,11 @@ impl DeletionScan {
         let has_other_status =
             Condition::any(other_status.map(|it| Condition::from_sql(it.condition())));
         let lock = literal(&format!("pgoutbox clean {name}"));
-        let is_old =
-            format!("{} < now() - interval '{} seconds'", table.time_column, table.keep.as_secs());
+        let is_old = format!(
+            "{} < now() - interval '{} seconds'",
+            table.time_column,
+            table.expiry_age().as_secs()
+        );
         let is_expired = part.and(&Condition::from_sql(is_old));
 
         Self {

@@ -11,7 +11,7 @@ use super::unfinished::{UnfinishedWork, subscriber_warning};
 use crate::config::{PostgresConfig, RetentionConfig, TableConfig};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::table::{Catalog, MAX_UTC_OFFSET, Table};
 use crate::primitives::failure::Failure;
 
 /// The column that says when a row was written, unless the configuration names another.
@@ -56,6 +56,9 @@ pub struct CleanedTable {
     pub table: Arc<Table>,
     /// The retention period.
     pub keep: Duration,
+    /// How much longer rows are kept because the time column has no time zone. A local time west
+    /// of UTC would otherwise make a row seem older than it is.
+    pub local_time_margin: Duration,
     pub method: CleaningMethod,
     /// Why deleting the table's rows may harm the application, if it may.
     pub warning: Option<Failure>,
@@ -136,7 +139,10 @@ impl CleanedTable {
             }
             None => CleaningMethod::Delete,
         };
+        let local_time_margin =
+            if table.lacks_time_zone(&column) { MAX_UTC_OFFSET } else { Duration::ZERO };
         Ok(Some(Self {
+            local_time_margin,
             warning: subscriber_warning(session, &name).await?,
             unfinished_work: UnfinishedWork::of(&table.shape.columns),
             table,
@@ -145,6 +151,11 @@ impl CleanedTable {
             may_delete: found.may_delete && may_drop != Some(false),
             time_column: escape_identifier(&column),
         }))
+    }
+
+    /// Returns the age from which a row is expired, with its time column read as UTC.
+    pub(super) fn expiry_age(&self) -> Duration {
+        self.keep.saturating_add(self.local_time_margin)
     }
 
     /// Fails, with the necessary `GRANT` as the fix, if the relay's role may not remove the table's

@@ -111,9 +111,12 @@ impl Cleaning {
             // pg_partman manages the table, so the relay removes nothing.
             CleaningMethod::Partman => Vec::new(),
             CleaningMethod::DropDailyPartitions => {
-                let partitions =
-                    CleanablePartition::list(session, name, table.keep.as_secs().cast_signed())
-                        .await?;
+                let partitions = CleanablePartition::list(
+                    session,
+                    name,
+                    table.expiry_age().as_secs().cast_signed(),
+                )
+                .await?;
                 let mut parts = Vec::new();
                 for partition in partitions {
                     let mut part = PlannedPart::deleting_rows(session, &table, &partition).await?;
