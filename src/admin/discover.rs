@@ -93,7 +93,7 @@ impl Catalog {
     }
 }
 
-/// Returns a warning if the table's payload column has the type `oid`, and so only refers to a
+/// Returns a finding if the table's payload column has the type `oid`, and so only refers to a
 /// large object.
 pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
     // Take the column that is guessed to hold the payload, or else the one named `payload`.
@@ -101,5 +101,5 @@ pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
     let payload =
         guess.as_ref().and_then(|it| it.column(Role::Payload)).unwrap_or(Role::Payload.name());
     let column = table.oid_columns.iter().find(|column| *column == payload)?;
-    Some(large_object::warning(&table.name, column))
+    Some(large_object::finding(&table.name, column))
 }

@@ -17,7 +17,7 @@
 //! | `finish_slot` | Checks that the slot's remaining events can be delivered before a switch to polling |
 //! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
 //! | `isolation` | Decides whether a fault concerns only one table of a pattern, so that a relay in WAL mode can start |
-//! | `large_object` | Warns about payload columns that only refer to large objects |
+//! | `large_object` | Refuses payload columns that only refer to large objects |
 //! | `due_time` | Points out, for `init` and `check`, columns that say when a row is due |
 //! | `migrations` | Tells `check` which events wait, or can come to wait, because of a migration of their table's columns |
 //! | `decision` | Decides from the slot and the stored state whether and how the relay can start |

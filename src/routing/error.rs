@@ -4,6 +4,7 @@
 use super::row::{describe_origin, table_name};
 use crate::config::NameRules;
 use crate::outbox::{MISSING_COLUMN_CODE, Shape};
+use crate::primitives::advice::{PARKED_SKIP, RESEND};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
 
@@ -27,6 +28,9 @@ pub(super) enum RoutingError {
     /// event that the application wrote with `pg_logical_emit_message`, whose columns are the
     /// members of its JSON content.
     NoPayload,
+    /// The payload column of this name has the type `oid`, so the row has only the number of a
+    /// large object.
+    LargeObject(String),
     /// No route matches the event.
     NoRoute,
     /// The source has found the row malformed, and gives this explanation.
@@ -93,9 +97,9 @@ impl RoutingError {
     /// Returns the error code, which also labels metrics, and the failure to show to the operator.
     /// `shape` and `max_event_size` are only used in the message.
     ///
-    /// The failure is poison, except where the event itself may be valid: a column is missing, no
-    /// schema version is loaded, the schema requires encryption, or the validator gave up. Those
-    /// failures are [fixable](FailureClass::Fixable).
+    /// The failure is poison, except where the event itself may be valid: a column is missing or
+    /// refers to a large object, no schema version is loaded, the schema requires encryption,
+    /// or the validator gave up. Those failures are [fixable](FailureClass::Fixable).
     pub(super) fn to_code_and_failure(
         &self,
         shape: &Shape,
@@ -177,6 +181,9 @@ impl RoutingError {
             Self::Schema(part, schema_kind, rejection) => {
                 return schema_failure(shape, part, schema_kind, rejection);
             }
+            Self::LargeObject(column) => {
+                return ("large_object", large_object_failure(shape, column));
+            }
             Self::MissingColumn(column) => {
                 return (MISSING_COLUMN_CODE, missing_column_failure(shape, column));
             }
@@ -231,6 +238,19 @@ fn schema_failure(
             ("no_schema", Failure::fixable(reason.to_string()).fix(fix))
         }
     }
+}
+
+/// Builds the failure for an event whose payload `column` had the type `oid` when it was written.
+fn large_object_failure(shape: &Shape, column: &str) -> Failure {
+    let message = format!(
+        "{}: `{column}` has the number of a large object instead of the payload",
+        describe_origin(shape)
+    );
+    Failure::fixable(message).fix(format!(
+        "convert the column to text if it still has the type `oid`; then skip the event with \
+         `{PARKED_SKIP} --id ID --reason 'WHY'`, and send its converted row with \
+         `{RESEND} --id ID`"
+    ))
 }
 
 /// Builds the failure for a route that refers to a `column` that the rows of `shape` do not have.

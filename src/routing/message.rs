@@ -27,6 +27,9 @@ use crate::schema::RecordPart;
 pub(super) struct MessageBuilder {
     /// Where the payload is read from, which is usually the payload column.
     pub(super) payload: ValueSource,
+    /// The name of the payload's column if it has the type `oid`, and so only refers to a large
+    /// object.
+    large_object_column: Option<String>,
     /// Whether the payload itself is JSON, text or binary.
     payload_kind: ContentKind,
     /// Whether the `value` setting or a converter makes the value JSON. This overrides
@@ -89,6 +92,11 @@ impl MessageBuilder {
             _ => ContentKind::Text,
         };
 
+        let large_object_column = match &payload {
+            ValueSource::Column { index, type_oid: types::OID } => shape.columns.get(*index),
+            _ => None,
+        };
+
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());
         let partition = partition.map(|part| ValueSource::from_template_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
@@ -97,6 +105,7 @@ impl MessageBuilder {
             // The payload is sent unchanged, so `into_opaque` turns off the formatting for its
             // column's type, such as trimming a `char(n)`.
             payload: payload.into_opaque(),
+            large_object_column: large_object_column.map(|column| column.name.clone()),
             payload_kind: content,
             is_json: config.value.is_some()
                 || config.converters.value.is_some_and(Converter::is_json),
@@ -125,6 +134,12 @@ impl MessageBuilder {
         transaction: &Transaction,
         headers: &mut Headers,
     ) -> Result<BuiltMessage, RoutingError> {
+        // The checks at startup do not see a table that appears later, nor the type that a column
+        // had when an older row was written.
+        if let Some(column) = &self.large_object_column {
+            return Err(RoutingError::LargeObject(column.clone()));
+        }
+
         let timestamp_micros = self.time.timestamp_micros(row, transaction)?;
         let cloudevent_time_micros = timestamp_micros.unwrap_or(transaction.commit_time_micros);
 

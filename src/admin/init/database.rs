@@ -208,6 +208,10 @@ impl Init<'_> {
     async fn ensure_outbox_tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let catalog = self.context.catalog().await?;
+        if let Some(error) = preflight::large_object::check_payload_columns(&catalog).first() {
+            return Err(error.to_failure());
+        }
+
         for table in &publication::configured_tables(session, &config.source).await? {
             let name = TableName::from(table);
             if let Some(found) = catalog.tables.values().find(|it| it.name == name) {
@@ -233,12 +237,8 @@ impl Init<'_> {
             };
             self.report("created", &format!("table {name}{how}"))?;
         }
-        // An unattended `run --init` omits these findings, which are meant for an operator. The
-        // relay still logs the warning about large objects when it starts.
+        // An unattended `run --init` omits these findings, which are meant for an operator.
         if self.options.is_manual {
-            for finding in &preflight::large_object::check_payload_columns(&catalog) {
-                self.warn(finding)?;
-            }
             for finding in &preflight::due_time::check_columns(&catalog, &config.routes) {
                 self.report("note", &format!("{} {}", finding.subject, finding.message))?;
             }

@@ -1,34 +1,79 @@
-//! Tests that `init` and `check` warn about a payload column of type `oid`, which only refers to a
-//! large object, and that the printed statement converts the column to the object's content.
+//! Tests that no event is delivered with the number of a large object as its payload, and that the
+//! printed statement converts a column of type `oid` to the objects' content.
 
-use crate::support::{Database, Relay, Server, Settings, code_spans};
+use crate::support::{Database, Refusal, Relay, Server, Settings, code_spans};
 
-on_postgres!(an_oid_payload_is_reported_with_its_conversion);
+on_postgres!(
+    an_oid_payload_is_refused_until_it_is_converted,
+    an_event_that_was_written_with_an_oid_payload_is_parked
+);
 
-async fn an_oid_payload_is_reported_with_its_conversion(server: Server) {
+const CREATE_OUTBOX: &str = "\
+CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, payload oid)";
+
+const INSERT_EVENT: &str = "\
+INSERT INTO outbox (aggregate_type, aggregate_id, payload) VALUES ('order', 'a', lo_from_bytea(0, 'content'))";
+
+const ERROR: &str = "payload column `payload` of type `oid`";
+
+async fn an_oid_payload_is_refused_until_it_is_converted(server: Server) {
     let database = Database::create(server, "lob").await;
     let sql = database.sql();
     let url = database.admin_url();
     let settings = Settings::stdout(&database);
+    sql.run(CREATE_OUTBOX).await;
+
+    let output = Relay::command(&settings, "init", &["--url", &url]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains(ERROR), "{output:?}");
+    assert_eq!(database.confirmed().await, None, "`init` has created a slot");
+    // `init --example` prints a configuration for the table all the same, and warns.
+    let mut example = Relay::start_in_shell(&format!("pgoutbox init --example --url '{url}'"));
+    example.wait_exit().await;
+    assert!(example.whole_log().contains(ERROR));
+
+    // A relay that is already set up fails its check, and does not start.
+    sql.run("ALTER TABLE outbox ALTER payload TYPE bigint").await;
+    Relay::init(&settings, &url);
+    sql.run("ALTER TABLE outbox ALTER payload TYPE oid").await;
+    sql.run(INSERT_EVENT).await;
+    let output = Relay::command(&settings, "check", &[]);
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && report.contains(ERROR), "{output:?}");
+    let refusal = Refusal::from_run(&settings, /* arguments */ &[])
+        .await
+        .assert_error(/* exit code */ 1, &[ERROR]);
+
+    // The conversion is the fix's last text between backticks.
+    sql.run(&code_spans(&refusal.fix).pop().unwrap()).await;
+    assert_eq!(sql.value("SELECT payload FROM outbox").await.unwrap(), "content");
+    Relay::run_command_line(&settings, "pgoutbox check");
+}
+
+/// The WAL keeps the object's number for a row that was written before the column was converted.
+async fn an_event_that_was_written_with_an_oid_payload_is_parked(server: Server) {
+    let database = Database::create(server, "lob_backlog").await;
+    let sql = database.sql();
+    let settings = Settings::stdout(&database).with_short_waits();
+    sql.run(&CREATE_OUTBOX.replace("oid", "bigint")).await;
+    Relay::init(&settings, &database.admin_url());
+    sql.run("ALTER TABLE outbox ALTER payload TYPE oid").await;
+    sql.run(INSERT_EVENT).await;
     sql.run(
-        "CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, payload oid);
-         INSERT INTO outbox (payload) VALUES (lo_from_bytea(0, 'content'))",
+        "ALTER TABLE outbox ALTER payload TYPE text USING convert_from(lo_get(payload), 'UTF8')",
     )
     .await;
 
-    let init_output = Relay::run_command_line(&settings, &format!("pgoutbox init --url {url}"));
-    let warning = init_output.lines().find(|it| it.contains("large object")).expect(&init_output);
-    // `init --example`, which prints a configuration for the tables that it finds, gives the same
-    // warning.
-    let mut example = Relay::start_in_shell(&format!("pgoutbox init --example --url '{url}'"));
-    example.wait_exit().await;
-    assert!(example.whole_log().contains(warning));
+    let mut relay = Relay::streaming(&settings).await;
+    database.wait_confirmed(database.wal_end().await).await;
+    let parked_cause = sql.value("SELECT code FROM pgoutbox.parked").await;
+    assert_eq!(parked_cause.as_deref(), Some("large_object"), "{:?}", relay.printed());
 
-    // `check` warns too, until the column is converted. The statement for that is the warning's
-    // last text between backticks.
-    let check_warns = || Relay::run_command_line(&settings, "pgoutbox check").contains("`oid`");
-    assert!(check_warns());
-    sql.run(&code_spans(warning).pop().unwrap()).await;
-    assert_eq!(sql.value("SELECT payload FROM outbox").await.unwrap(), "content");
-    assert!(!check_warns());
+    let output =
+        Relay::subcommand(&settings, "parked", &["skip", "--id", "1", "--reason", "converted"]);
+    assert!(output.status.success(), "{output:?}");
+    relay.wait_status("no parked event", |status| status["parked"]["events"] == 0).await;
+    Relay::run_command_line(&settings, "pgoutbox resend --id 1");
+    let printed = relay.wait_printed(1).await;
+    assert_eq!(printed[0]["payload"], "content", "{printed:?}");
 }

@@ -168,11 +168,13 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     let mut insert = String::new();
     let mut tables = Vec::new();
     for (number, (column_type, value, ..)) in VALUES.iter().enumerate() {
+        // A payload cannot have the type `oid`, so that case covers only the other columns.
+        let payload_type = if *column_type == "oid" { "text" } else { *column_type };
         for placement in ["plain", "member"] {
             let name = format!("{placement}_{number}");
             create += &format!(
                 "CREATE TABLE {name} (id {column_type}, aggregate_type text, aggregate_id {column_type}, event_type {column_type},
-                   payload {column_type}, nothing {column_type}, created_at timestamptz DEFAULT '2026-01-01',
+                   payload {payload_type}, nothing {column_type}, created_at timestamptz DEFAULT '2026-01-01',
                    seq bigint GENERATED ALWAYS AS IDENTITY, xid xid8 DEFAULT pg_current_xact_id());"
             );
             insert += &format!(
