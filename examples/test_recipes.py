@@ -17,6 +17,7 @@ import pytest
 
 ROOT = Path(__file__).parent
 SOURCE = "http: off\nsource: {postgres: {url: '${env:DATABASE_URL}', slot: shop, mode: %s}}\n"
+STDOUT = "sinks: {stdout: {stdout: {}}}\n"
 SPRING = "java -XX:TieredStopAtLevel=1 -jar target/shop-1.jar"
 # The recipe's model is unmanaged, so the first two operations only put Django in charge of it.
 DJANGO_RENAME = """
@@ -73,7 +74,7 @@ def project(request, monkeypatch, tmp_path):
 
     def enter(folder, sinks=None):
         monkeypatch.chdir(ROOT / folder)
-        config.write_text(SOURCE % request.param + (Path(sinks).read_text() if sinks else ""))
+        config.write_text(SOURCE % request.param + (Path(sinks).read_text() if sinks else STDOUT))
 
     with psycopg.connect(url.geturl(), autocommit=True) as admin:
         admin.execute("CREATE DATABASE shop")

@@ -193,9 +193,12 @@ pub struct Config<S = SourceConfig> {
     /// The relay's name, which appears in metrics, logs and PostgreSQL's `application_name`.
     pub name: String,
     pub source: S,
-    /// The sinks with their names, in file order. There is at least one, which is `stdout` by
-    /// default.
+    /// The sinks with their names, in file order. There is at least one, which is `stdout` if the
+    /// file has no `sinks`.
     pub sinks: Vec<(String, SinkConfig)>,
+    /// Whether the file has no `sinks` although the source has a durable position. See
+    /// [`Config::require_sinks`].
+    pub lacks_required_sinks: bool,
     /// The routes, of which an event takes the first that matches. There is at least one.
     pub routes: Vec<RouteConfig>,
     /// What to do with an event that no route matches.
@@ -226,6 +229,8 @@ pub struct Config<S = SourceConfig> {
     /// The path of the configuration file, for messages. It is `None` if the configuration was
     /// built in memory.
     pub file: Option<PathBuf>,
+    /// The text that was parsed, which may contain passwords.
+    pub text: Secret,
     /// The shard index from the option `--shard`, which also limits a command to that shard.
     pub shard_flag: Option<u32>,
     /// The relay reloads when one of these files changes. They are the files that `${file:…}`
@@ -260,6 +265,7 @@ impl<S> Config<S> {
             source,
             name: self.name.clone(),
             sinks: self.sinks.clone(),
+            lacks_required_sinks: self.lacks_required_sinks,
             routes: self.routes.clone(),
             on_unmatched: self.on_unmatched,
             parking: self.parking,
@@ -275,6 +281,7 @@ impl<S> Config<S> {
             monitor: self.monitor.clone(),
             alerts: self.alerts.clone(),
             file: self.file.clone(),
+            text: self.text.clone(),
             shard_flag: self.shard_flag,
             watched_files: self.watched_files.clone(),
             redacted_yaml: self.redacted_yaml.clone(),
@@ -367,7 +374,8 @@ impl Config {
         let config = config
             .map_err(|error| context.mistakes.append_correction(error).in_file(file.as_deref()))?;
         let likely_mistakes = context.mistakes.take_warnings();
-        Ok(Self { file, likely_mistakes, watched_files: context.watched_files.take(), ..config })
+        let watched_files = context.watched_files.take();
+        Ok(Self { file, text: Secret::new(text), likely_mistakes, watched_files, ..config })
     }
 }
 

@@ -56,6 +56,9 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
 
     let columns = sample.shapes.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
     let mut config_findings = super::validate::warnings(config, &Vec::from_iter(columns));
+    if let Err(failure) = config.require_sinks() {
+        config_findings.push(Finding::from_failure("configuration", &failure));
+    }
     if let Some(tls_files) = &config.http_tls {
         if let Err(failure) = server_config(tls_files) {
             config_findings.push(Finding::from_failure("HTTP endpoint", &failure));

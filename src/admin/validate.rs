@@ -21,6 +21,12 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
         Vec::from_iter(errors.iter().map(|it| (it.location, Failure::configuration(&it.message))));
     let parsed_without_errors = errors.is_empty();
 
+    // Another error may explain why `sinks` is missing, as when that key is misspelled.
+    if parsed_without_errors && let Some(Err(failure)) = config.as_ref().map(Config::require_sinks)
+    {
+        errors.push((Location::default(), failure));
+    }
+
     let setting_errors = config
         .iter()
         .flat_map(|config| client_errors(config).into_iter().chain(certificate_error(config)));

@@ -86,6 +86,8 @@ pub(super) fn run(command: ConfigCommand) -> Result<ExitCode, Failure> {
 /// Prints the effective configuration with its secrets redacted.
 fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
+    // The output would otherwise name a `stdout` sink that the user has never chosen.
+    config.require_sinks()?;
     // Print nothing if a client library cannot parse one of its settings, such as the database URL.
     // The password in a malformed value cannot be located reliably, so it might escape
     // redaction.

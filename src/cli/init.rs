@@ -241,6 +241,8 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     } else if print {
         write(&mut out, &script(&config, &options)?)?;
     } else {
+        // A new slot would retain WAL for a relay that cannot start.
+        config.require_sinks()?;
         let runtime = runtime()?;
         if let Some(config) = config.postgres() {
             let url = options.url.as_ref();

@@ -119,6 +119,7 @@ fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> 
     let config = arguments.config.load()?;
     // One process runs one shard, so this fails if several are configured and none is selected.
     config.require_shard_index()?;
+    config.require_sinks()?;
     if let Some(source) = config.source.postgres() {
         direct::require_slot_for_backfill(source, arguments.existing)?;
     }

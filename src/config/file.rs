@@ -41,6 +41,12 @@ impl ConfigFile {
         Ok(Self { path: path.to_owned(), text: read_file(path)? })
     }
 
+    /// Returns the file as it was when `config` was parsed from it, without any later edit.
+    pub fn as_applied(config: &Config) -> Self {
+        let path = config.file.clone().unwrap_or_default();
+        Self { path, text: config.text.expose().to_owned() }
+    }
+
     /// Returns the SHA-256 digest of the text, in lowercase hexadecimal.
     pub fn digest(&self) -> String {
         let hash = digest(&SHA256, self.text.as_bytes());

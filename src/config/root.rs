@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use super::field::Field;
 use super::{
-    Config, ConfigError, OnHalt, OnUnmatched, SinkConfig, SourceConfig, alerts, http,
+    Config, ConfigError, OnHalt, OnUnmatched, Secret, SinkConfig, SourceConfig, alerts, http,
     is_plain_name, monitor, parking, route, show, sink, source,
 };
+use crate::primitives::failure::Failure;
 
 /// The maximum length of the relay's name. PostgreSQL truncates the `application_name`
 /// `pgoutbox:<name>` to 63 bytes, of which the prefix takes 9.
 const MAX_NAME_BYTES: usize = 54;
 
-/// Parses the whole file. The caller fills in the result's fields `file`, `shard_flag`,
+/// Parses the whole file. The caller fills in the result's fields `file`, `text`, `shard_flag`,
 /// `watched_files` and `likely_mistakes`.
 pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
     let fields = root.map_with_keys(&[
@@ -73,12 +74,14 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         monitor: fields.read_or("monitor", "{}", monitor::parse_monitor)?,
         alerts: fields.read_or("alerts", "{}", alerts::parse_alerts)?,
         file: None,
+        text: Secret::new(""),
         shard_flag: None,
         watched_files: Vec::new(),
         redacted_yaml: String::new(),
         digest: String::new(),
         likely_mistakes: Vec::new(),
         source,
+        lacks_required_sinks: has_durable_position && fields.get("sinks").is_none(),
         // A sink has no settings only if an inspection has continued after an error in it.
         sinks: sinks
             .into_iter()
@@ -115,6 +118,24 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
     config.redacted_yaml = show::render_redacted_yaml(root);
     config.digest = show::digest_shared_settings(root);
     Ok(config)
+}
+
+impl Config {
+    /// Fails if the relay has a durable position, but its file has no `sinks`. Such a relay would
+    /// print its events and confirm them, so that no broker would ever get them.
+    ///
+    /// This applies wherever a relay is set up, run or checked. The parser accepts such a file,
+    /// because commands such as `status` and `drop` deliver nothing.
+    pub fn require_sinks(&self) -> Result<(), Failure> {
+        if !self.lacks_required_sinks {
+            return Ok(());
+        }
+        let message = "`sinks` is missing: a relay that stores its position must name where its \
+                       events go";
+        let fix = "add your broker or webhook under `sinks` (see docs/sinks.md); to only print \
+                   the events, which counts as delivering them, add `sinks: {stdout: {stdout: {}}}`";
+        Err(Failure::configuration(message).fix(fix))
+    }
 }
 
 fn parse_max_delay(field: &Field<'_>) -> Result<Duration, ConfigError> {

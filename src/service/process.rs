@@ -1,11 +1,13 @@
 //! Runs the relay for `pgoutbox run`, and replaces it with a new one whenever the configuration is
 //! reloaded.
 //!
-//! A reload is triggered by SIGHUP, by `POST /reload`, by a change of a file that the configuration
-//! references, or, on a standby instance, by a new version in a schema registry. It is prepared in
-//! another task while the current relay runs: the configuration is read, and the startup checks
-//! are run. Only then is the current relay drained and the next one started, so an
-//! invalid configuration changes nothing. [`Reloads`] records the outcome.
+//! An operator requests a reload with SIGHUP or `POST /reload`. A reload is automatic after a
+//! change of a file that the configuration references, or, on a standby instance, after a new
+//! version in a schema registry. Only a requested reload applies edits of the configuration file.
+//!
+//! A reload is prepared in another task while the current relay runs: the configuration is read,
+//! and the startup checks are run. Only then is the current relay drained and the next one started,
+//! so an invalid configuration changes nothing. [`Reloads`] records the outcome.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -24,7 +26,7 @@ use super::certificate::ServerCertificate;
 use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{ControlReceiver, ControlRequest};
-use super::status::{FailingReceivers, ProblemTracker, Reloads, Status};
+use super::status::{FailingReceivers, ProblemTracker, ReloadCause, Reloads, Status};
 use super::{instance_entry, standby_schemas};
 use crate::admin::validate;
 use crate::config::{Config, ConfigFile, WatchedFile};
@@ -290,8 +292,8 @@ async fn run_until_stop_or_reload(
     let _background_jobs =
         relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
     let start_reload = || {
-        reloads.begin_attempt();
-        tokio::spawn(prepare_reload(config.clone(), current_address, options.clone()))
+        let cause = reloads.begin_attempt();
+        tokio::spawn(prepare_reload(cause, config.clone(), current_address, options.clone()))
     };
 
     let status = relay.status();
@@ -368,15 +370,21 @@ fn stop_for_reload(running: &Config, next: &Config) -> StopRequest {
     }
 }
 
-/// Reads the configuration file again, and prepares its relay.
+/// Parses the configuration again, which reads the files that it references, and prepares its
+/// relay.
 async fn prepare_reload(
+    cause: ReloadCause,
     running: Config,
     current_address: Option<SocketAddr>,
     options: Options,
 ) -> Result<PreparedRelay, Refusal> {
     let path = running.file.clone().unwrap_or_default();
     info!(file = %path.display(), "reloading the configuration");
-    let file = ConfigFile::read(&path).map_err(Failure::from)?;
+    let file = match cause {
+        ReloadCause::Requested => ConfigFile::read(&path).map_err(Failure::from)?,
+        // The file may have an unfinished edit, which nobody has asked to apply.
+        ReloadCause::Automatic => ConfigFile::as_applied(&running),
+    };
 
     // The command line's `--shard` still applies.
     let config = file.parse(running.shard_flag).map_err(|error| {
@@ -400,6 +408,7 @@ async fn prepare_relay(
 ) -> Result<PreparedRelay, Failure> {
     // A file with several shards is refused unless one of them is selected.
     config.require_shard_index()?;
+    config.require_sinks()?;
     let name = &running.name;
     if config.name != *name {
         let message = format!("a reload cannot change `name` from `{name}` to `{}`", config.name);

@@ -79,7 +79,7 @@ pub use line::StatusLine;
 pub use lines::{ShortView, shard_set_lines, short_status_lines, slot_summary, status_lines};
 pub use problem::{Problem, ProblemKind, ProblemTracker};
 pub use readings::{History, Moment, Readings};
-pub use reload::{ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus, Reloads};
+pub use reload::{ReloadAccepted, ReloadCause, ReloadOutcome, ReloadReport, ReloadStatus, Reloads};
 pub use source::SourceIdentity;
 
 /// The fields of `/status` that a Cassandra relay omits.

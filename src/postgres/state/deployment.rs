@@ -70,7 +70,7 @@ impl Deployment {
 
     /// Guesses the deployment from the sinks in the latest receipts, for a relay of an earlier
     /// release that stored no such record. Even if the only sink is `stdout`, the kind stays
-    /// unknown: a trial has that sink, but so does a configuration file without `sinks`.
+    /// unknown: a trial has that sink, but a configuration file may have it too.
     pub fn inferred_from_receipts(sink_names: BTreeSet<String>) -> Self {
         if sink_names.len() == 1 && sink_names.contains(STDOUT) {
             let sinks = vec![RecordedSink::new(STDOUT, &SinkConfig::Stdout)];

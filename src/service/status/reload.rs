@@ -21,7 +21,7 @@ pub struct ReloadStatus {
     /// This and `started_at` are `None` before the first attempt.
     pub outcome: Option<ReloadOutcome>,
     pub started_at: Option<Timestamp>,
-    /// The time of the first refusal since a configuration was last applied. It stays set while
+    /// The time of the first refusal that no applied reload has resolved. It stays set while
     /// another attempt is pending, so that automatic retries do not interrupt the alert about a
     /// refused reload.
     pub refused_since: Option<Timestamp>,
@@ -58,12 +58,22 @@ pub struct ReloadAccepted {
 pub struct ReloadReport {
     #[serde(flatten)]
     pub status: ReloadStatus,
-    /// The cause of the latest refusal. Like `fix`, it is `None` once a reload has been applied.
+    /// The cause of the latest refusal. Like `fix`, it is `None` once that is resolved.
     pub error: Option<String>,
     pub fix: Option<String>,
     /// Whether the file that the attempt has read equals the client's copy, whose digest the
     /// client may send with its request. It is `None` if either file's digest is unknown.
     pub is_same_file: Option<bool>,
+}
+
+/// Why an attempt to reload began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReloadCause {
+    /// An operator has asked for it, so it reads the configuration file.
+    Requested,
+    /// A secret or a schema has changed. The attempt keeps the applied text of the configuration.
+    #[default]
+    Automatic,
 }
 
 /// A shared handle to the reload state of the process, which outlives each relay.
@@ -76,10 +86,22 @@ pub struct Reloads {
 struct ReloadState {
     /// Whether a request waits for the next attempt to begin.
     is_requested: bool,
+    /// The cause of the latest attempt.
+    cause: ReloadCause,
     status: ReloadStatus,
     refusal: Option<Failure>,
+    refused_request: Option<RefusedRequest>,
     /// The digest of the text that the latest attempt has read. It is only compared and never
     /// returned, because it would let a client test guesses of a password in the file offline.
+    file_digest: Option<String>,
+}
+
+/// The refusal of the latest requested reload. It outlasts an automatic reload of another text,
+/// because the operator's edit is then still not in effect, and may prevent the next start.
+#[derive(Debug)]
+struct RefusedRequest {
+    failure: Failure,
+    line: Option<u32>,
     file_digest: Option<String>,
 }
 
@@ -119,15 +141,22 @@ impl Reloads {
         changes.wait_for(|state| state.is_requested).await.ok();
     }
 
-    /// Records that an attempt is about to read the file.
-    pub fn begin_attempt(&self) {
+    /// Records that an attempt begins. It serves the waiting request if there is one, and is
+    /// automatic otherwise.
+    pub fn begin_attempt(&self) -> ReloadCause {
+        let mut cause = ReloadCause::Automatic;
         self.state.send_modify(|state| {
+            if state.is_requested {
+                cause = ReloadCause::Requested;
+            }
+            state.cause = cause;
             state.is_requested = false;
             state.file_digest = None;
             state.status.attempt += 1;
             state.status.outcome = Some(ReloadOutcome::Pending);
             state.status.started_at = Some(Timestamp::now());
         });
+        cause
     }
 
     /// Records that the pending attempt was refused. `file_digest` is `None` if the file could not
@@ -136,6 +165,11 @@ impl Reloads {
         let is_invalid = failure.class() == FailureClass::Configuration;
         let outcome = if is_invalid { ReloadOutcome::Invalid } else { ReloadOutcome::Refused };
         self.state.send_modify(|state| {
+            if state.cause == ReloadCause::Requested {
+                let file_digest = file_digest.clone();
+                state.refused_request =
+                    Some(RefusedRequest { failure: failure.clone(), line, file_digest });
+            }
             state.status.outcome = Some(outcome);
             state.status.refused_since.get_or_insert_with(Timestamp::now);
             state.status.line = line;
@@ -147,10 +181,18 @@ impl Reloads {
     /// Records that the configuration of the pending attempt is in effect.
     pub fn record_applied(&self, file_digest: String) {
         self.state.send_modify(|state| {
+            let was_requested = state.cause == ReloadCause::Requested;
+            state.refused_request.take_if(|refused| {
+                was_requested || refused.file_digest.as_ref() == Some(&file_digest)
+            });
+
+            let still_refused = state.refused_request.as_ref();
+            if still_refused.is_none() {
+                state.status.refused_since = None;
+            }
             state.status.outcome = Some(ReloadOutcome::Applied);
-            state.status.refused_since = None;
-            state.status.line = None;
-            state.refusal = None;
+            state.status.line = still_refused.and_then(|refused| refused.line);
+            state.refusal = still_refused.map(|refused| refused.failure.clone());
             state.file_digest = Some(file_digest);
         });
     }
@@ -179,6 +221,21 @@ mod tests {
         reloads.begin_attempt();
         reloads.record_applied("digest".to_owned());
         assert_eq!(reloads.status().refused_since, None);
+    }
+
+    #[test]
+    fn an_automatic_reload_resolves_a_refused_request_only_for_the_same_text() {
+        for (refused_digest, is_resolved) in [("applied", true), ("edited", false)] {
+            let reloads = Reloads::default();
+            reloads.request();
+            assert_eq!(reloads.begin_attempt(), ReloadCause::Requested);
+            reloads.record_refused(Failure::fixable("no"), None, Some(refused_digest.to_owned()));
+
+            assert_eq!(reloads.begin_attempt(), ReloadCause::Automatic);
+            reloads.record_applied("applied".to_owned());
+            assert_eq!(reloads.status().refused_since.is_none(), is_resolved);
+            assert_eq!(reloads.report(None).error.is_none(), is_resolved);
+        }
     }
 
     #[tokio::test]

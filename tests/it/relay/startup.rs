@@ -12,12 +12,14 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::{
-    Database, PrivatePostgres, Refusal, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
+    Database, PrivatePostgres, Refusal, Relay, Server, Settings, Topics, code_spans, kafka_brokers,
+    wait_until,
 };
 
 in_fast_suite!(run_with_init_creates_everything_only_on_the_first_start);
 on_postgres!(
     a_url_alone_prints_events_from_now_on,
+    a_relay_with_a_durable_position_needs_sinks,
     a_relay_with_its_slot_and_state_row_starts,
     a_slot_without_a_state_row_is_adopted,
     a_state_row_without_its_slot_is_refused_and_no_slot_is_created,
@@ -366,4 +368,47 @@ impl Fixture {
         let query = "SELECT to_jsonb(relay) FROM pgoutbox.relay WHERE slot = current_database()";
         serde_json::from_str(&self.database.sql().value(query).await.unwrap()).unwrap()
     }
+}
+
+/// A file that has lost its `sinks` must not consume the slot by printing the events. Commands that
+/// deliver nothing still accept it.
+async fn a_relay_with_a_durable_position_needs_sinks(server: Server) {
+    const ERROR: &str = "`sinks` is missing";
+
+    let database = Database::create(server, "no_sinks").await;
+    database.create_outbox().await;
+    let admin_url = database.admin_url();
+    let without_sinks = Settings::bare(&database)
+        .with("source.postgres.slot", database.name())
+        .with("source.postgres.publication", database.name());
+    let assert_refused = |command: &str, arguments: &[&str]| {
+        let output = Relay::command(&without_sinks, command, arguments);
+        let text = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it)).concat();
+        assert!(!output.status.success() && text.contains(ERROR), "{command}: {text}");
+    };
+
+    assert_refused("init", &["--url", &admin_url]);
+    assert_eq!(database.confirmed().await, None, "`init` has created a slot");
+
+    Relay::init(&Settings::stdout(&database), &admin_url);
+    database.insert("order", "a", 1).await;
+    for command in ["check", "config validate", "config show"] {
+        assert_refused(command, &[]);
+    }
+    let refusal = Refusal::from_run(&without_sinks, /* arguments */ &[])
+        .await
+        .assert_error(/* exit code */ 2, &[ERROR]);
+
+    // The fix ends with the setting that prints the events deliberately.
+    let setting: Value = serde_saphyr::from_str(&code_spans(&refusal.fix).pop().unwrap()).unwrap();
+    let mut relay =
+        Relay::streaming(&without_sinks.clone().with("sinks", setting["sinks"].clone())).await;
+    relay.wait_printed(1).await;
+
+    relay.reload(&without_sinks);
+    relay.wait_for_log(&["not reloaded", ERROR]).await;
+
+    assert!(relay.terminate().await.success());
+    Relay::run_command_line(&without_sinks, &format!("pgoutbox drop --force --url {admin_url}"));
+    assert_eq!(database.confirmed().await, None);
 }

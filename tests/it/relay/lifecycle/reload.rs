@@ -9,13 +9,14 @@ use tempfile::TempDir;
 
 use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::checker::{Workload, judge_topics, read_all_committed};
-use crate::support::{Reader, Relay, Server, deduplicated_texts};
+use crate::support::{Database, Reader, Relay, Server, Settings, Webhook, deduplicated_texts};
 
 in_fast_suite!(a_reload_that_adds_a_missing_route_ends_the_halt);
 on_postgres!(
     a_reload_under_load_loses_and_repeats_nothing,
     a_wrong_configuration_changes_nothing_and_says_why,
     a_reload_may_name_a_topic_that_the_brokers_create,
+    a_rotated_secret_applies_no_edit_of_the_file,
     a_password_that_is_rotated_in_its_file_is_used_without_a_restart,
     password_rotation_under_load_does_not_end_the_session
 );
@@ -125,6 +126,39 @@ async fn a_reload_may_name_a_topic_that_the_brokers_create(server: Server) {
     fixture.write_events(1..=1).await;
     fixture.wait_all_confirmed().await;
     assert!(fixture.topics.exists("fresh"));
+}
+
+/// The file has an unfinished route, which would drop every event, when the webhook's token is
+/// rotated. A refused edit also stays reported through the next rotation.
+async fn a_rotated_secret_applies_no_edit_of_the_file(server: Server) {
+    let database = Database::create(server, "unfinished").await;
+    database.create_outbox().await;
+    let webhook = Webhook::start().await;
+    let folder = TempDir::new().unwrap();
+    let token_file = folder.path().join("token");
+    fs::write(&token_file, "first").unwrap();
+    let sink = json!({"http": {
+        "url": format!("http://127.0.0.1:{}/", webhook.port()),
+        "bearer_token": format!("${{file:{}}}", token_file.display()),
+    }});
+    let settings = Settings::stdout(&database).with("sinks.out", sink);
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+
+    relay.rewrite_config(&settings.clone().with("routes", json!([{"drop": true}])));
+    fs::write(&token_file, "second").unwrap();
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 1.0).await;
+    database.insert("order", "a", 1).await;
+    database.wait_confirmed(database.wal_end().await).await;
+    let requests = webhook.requests();
+    assert!(requests.iter().any(|it| it.head.contains("Bearer second")), "{requests:?}");
+
+    relay.reload(&settings.clone().with("misspelled", true));
+    wait_metric(&relay, "pgoutbox_reloads_total", REFUSED, 1.0).await;
+    fs::write(&token_file, "third").unwrap();
+    let is_applied = |status: &serde_json::Value| status["reload"]["outcome"] == "applied";
+    let status = relay.wait_status("the second rotation", is_applied).await;
+    assert!(status["reload"]["refused_since"].is_string(), "{status}");
 }
 
 /// The role's password changes before the password file does. The relay loses its connection in

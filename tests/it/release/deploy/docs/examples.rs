@@ -73,8 +73,10 @@ fn load(block: &str) -> Result<Option<Config>, String> {
     let text =
         if is_complete { block.into_owned() } else { with_required_settings(example.clone()) };
     let config_path = None;
-    let config = Config::parse(&text, config_path, &example_variable);
-    config.map(Some).map_err(|error| error.to_string())
+    let config =
+        Config::parse(&text, config_path, &example_variable).map_err(|error| error.to_string())?;
+    config.require_sinks().map_err(|failure| failure.to_string())?;
+    Ok(Some(config))
 }
 
 /// Returns a placeholder for an environment variable of an example. The relay's own variables stay
