@@ -7,7 +7,8 @@
 -- configuration) and its ID. `unit_hash` stands in for the ordering key, which may be too long to index.
 -- Bytes that the database encoding cannot represent are escaped; read them with `decode(VALUE, 'escape')`.
 -- This applies to `column_values` only if `is_escaped` is true, and always to the other text columns.
--- A value that was too large to read is NULL, and `column_lengths` holds its length.
+-- A value that was too large to read is NULL, and `column_lengths` holds its length. Such values are in
+-- a further row, whose `slot` ends in `/values/state`.
 CREATE TABLE IF NOT EXISTS pgoutbox.parked (
     slot           text        NOT NULL,
     commit_lsn     pg_lsn      NOT NULL,

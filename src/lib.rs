@@ -69,9 +69,9 @@ pub mod internals {
         pub use crate::outbox::Place;
         pub use crate::postgres::replication::quote::TableName;
         pub use crate::postgres::store::parked::{
-            CopyFilter, EPOCH_LOST, EpochClaim, find, load, park, queues, record_rejection,
-            referenced_ids_sql, remove, rename_tables, requeue, reroute, settled_since, show, skip,
-            totals,
+            CopyFilter, EPOCH_LOST, EpochClaim, delete_orphaned_values, find, load, park, queues,
+            record_rejection, referenced_ids_sql, remove, rename_tables, requeue, reroute,
+            settled_since, show, skip, totals,
         };
         pub use crate::postgres::table::Catalog;
         pub use crate::relay::parked::{

@@ -284,10 +284,9 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// Tells the sink, at the start of each session, how often `pgoutbox recover` has had each
-    /// table's rows sent again. A sink may include the count in its deduplication IDs, so that its
-    /// receiver does not discard those events.
-    fn set_recoveries(&mut self, _: &Recoveries) {}
+    /// Tells the sink what to include in its deduplication IDs. The relay calls this at the start
+    /// of each session, before it enqueues an event.
+    fn set_deduplication_scope(&mut self, _: &DeduplicationScope) {}
 
     /// Describes the quota that the broker is enforcing, if any.
     fn throttling(&self) -> Option<String> {
@@ -340,6 +339,14 @@ pub trait SinkClient: Debug + Send + Sync {
     }
 }
 
-/// How often `pgoutbox recover` has requested a table's processed rows again, by schema and then by
-/// table name.
-pub type Recoveries = BTreeMap<String, BTreeMap<String, u32>>;
+/// The parts of the deduplication IDs that come from the relay's stored state. A receiver must not
+/// take an event for a duplicate of one from another scope.
+#[derive(Clone, Debug, Default)]
+pub struct DeduplicationScope {
+    /// A random text that distinguishes this relay from those of other databases, or `None` if the
+    /// relay has stored none.
+    pub salt: Option<String>,
+    /// How often `pgoutbox recover` has requested a table's processed rows again, by schema and
+    /// then by table name.
+    pub recoveries: BTreeMap<String, BTreeMap<String, u32>>,
+}

@@ -174,7 +174,7 @@ impl<'a> Core<'a> {
             Storage::Ready(content) => std::mem::take(&mut *content.start),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
         };
-        pipeline.dispatch.begin_session(&session_start.recoveries);
+        pipeline.dispatch.begin_session(&session_start.deduplication);
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         // The metrics now show that this instance is reading the source.

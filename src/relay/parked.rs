@@ -107,6 +107,9 @@ pub struct ParkedEvent {
     /// its key.
     pub refusal: Option<Refusal>,
     pub state: ParkedState,
+    /// Whether the store has found, while loading the event, that it cannot supply an oversized
+    /// value under any size limit.
+    pub is_value_missing: bool,
 }
 
 impl ParkedEvent {

@@ -26,7 +26,7 @@ use super::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals, R
 use super::receipt::ReceiptBatch;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
-use crate::sink::{ReceiptedRecord, Recoveries};
+use crate::sink::{DeduplicationScope, ReceiptedRecord};
 
 /// The capacity of the job queue and the answer queue. It is ample, because the core awaits the
 /// answers of at most two writes of receipts, and of one job of each other kind.
@@ -84,9 +84,8 @@ pub enum StoreAnswer {
 
 #[derive(Clone, Debug, Default)]
 pub struct ParkOutcome {
-    /// The events that could not be stored, and so remain unsettled. For example, an oversized
-    /// value is not stored, and a retry reads it from the outbox row. Such an event cannot be
-    /// parked if that row is gone.
+    /// The events that could not be stored, and so remain unsettled. For example, the store
+    /// copies an oversized value from the event's outbox row, which may be gone.
     pub missing: Vec<Place>,
     pub barrier: Option<Position>,
 }
@@ -127,10 +126,8 @@ pub struct SessionStart {
     /// table may have unread rows that are older than its parked events, and a retry would
     /// overtake those rows.
     pub deferred_tables: HashSet<(String, String)>,
-    /// For each table, how many times `pgoutbox recover` has asked to send the table's processed
-    /// rows again. Sinks include the count in their deduplication IDs, so that receivers do not
-    /// discard those events as duplicates.
-    pub recoveries: Recoveries,
+    /// What the sinks include in their deduplication IDs.
+    pub deduplication: DeduplicationScope,
 }
 
 impl StoreContent {

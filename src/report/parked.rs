@@ -83,9 +83,9 @@ pub struct ParkedRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedColumn {
     pub name: String,
-    /// The value as text. It is `None` for a NULL, and for a value that was too large to be kept.
+    /// The value as text. It is `None` for a NULL, and for a value that was too large to show.
     pub value: Option<String>,
-    /// The original length of the value, if it was too large to be kept.
+    /// The original length of the value, if it was too large to show.
     pub omitted_bytes: Option<u64>,
 }
 

@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
 use super::{
-    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recoveries, SinkClient,
+    BrokerWait, DeduplicationScope, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, SinkClient,
     TestStartDetails,
 };
 use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
@@ -41,7 +41,10 @@ use crate::routing::RoutedEvent;
 /// What a sink is started with, besides its own settings.
 pub(super) struct SinkContext<'a> {
     /// The relay's name.
+    #[cfg(feature = "nats")]
     pub relay: &'a str,
+    /// The salt of the deduplication IDs, unless the relay has stored one.
+    pub default_salt: String,
     /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
     pub is_test_start: bool,
@@ -211,7 +214,7 @@ impl RequestSink {
         let driver = RequestDriver {
             connector,
             inbox: Arc::clone(&inbox),
-            relay_name: context.relay.to_owned(),
+            default_salt: context.default_salt,
             is_polling: context.is_polling,
             metrics: context.metrics.clone(),
             throttled: Default::default(),
@@ -245,10 +248,8 @@ impl SinkClient for RequestSink {
         self.inbox.push(id, event)
     }
 
-    /// Stores how often `pgoutbox recover` has requested each table's processed rows again. These
-    /// counts matter only if [`Connector::RECOVERY_CHANGES_DEDUPLICATION_IDS`] is set.
-    fn set_recoveries(&mut self, recoveries: &Recoveries) {
-        self.inbox.recoveries.lock().clone_from(recoveries);
+    fn set_deduplication_scope(&mut self, scope: &DeduplicationScope) {
+        self.inbox.deduplication_scope.lock().clone_from(scope);
     }
 
     fn end_batch(&mut self) {

@@ -44,7 +44,9 @@ pub async fn start(
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
     // Only the sinks that build on `request` take this context.
     let context = SinkContext {
+        #[cfg(feature = "nats")]
         relay: &config.name,
+        default_salt: default_salt(config),
         is_polling,
         is_test_start,
         broker_wait,
@@ -128,6 +130,16 @@ pub async fn start(
     // Only the stdout and null sinks get here, and they fail only if their thread cannot be
     // spawned.
     started.map_err(|error| Failure::transient("cannot start a thread").cause(error))
+}
+
+/// Returns the salt of the deduplication IDs for a relay that has not stored one.
+///
+/// A relay without a slot of its own redelivers nothing after a restart, so its salt can be random.
+/// Any other relay needs a constant, and uses its name. That suffices for Cassandra, where each
+/// row's ID is a time UUID.
+fn default_salt(config: &Config) -> String {
+    let is_temporary = config.source.postgres().is_some_and(|source| source.slot.is_none());
+    if is_temporary { format!("{:032x}", rand::random::<u128>()) } else { config.name.clone() }
 }
 
 fn boxed(sink: impl SinkClient + 'static) -> Sink {

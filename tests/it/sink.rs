@@ -11,6 +11,7 @@
 //! | `amazon_emulated` | Tests SQS and SNS on emulators |
 //! | `amazon_scripted` | Tests SQS and SNS against scripted responses |
 //! | `conformance` | Tests the guarantees that every sink must keep |
+//! | `deduplication` | Tests that deduplication IDs differ between databases, and never change within one |
 //! | `degraded` | Tests destinations that hang, throttle or fail for some keys |
 //! | `last_record` | Tests that each key's last record is its newest event, even after redeliveries |
 //! | `driver` | Provides the fixture that runs one real sink without a database |
@@ -49,6 +50,7 @@ pub(crate) mod subscribers;
 mod amazon_emulated;
 mod amazon_scripted;
 mod conformance;
+mod deduplication;
 mod degraded;
 mod driver;
 mod http;

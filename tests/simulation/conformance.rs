@@ -287,6 +287,7 @@ fn event(id: u64, key: Key) -> ParkedEvent {
         key: key_parts(key),
         refusal: None,
         state: ParkedState::Parked,
+        is_value_missing: false,
     }
 }
 

@@ -124,13 +124,12 @@ fn describe_skip(
     format!("{at}, by {by}: {}", skip_reason.as_deref().unwrap_or("-"))
 }
 
-/// Formats a column as `name = value`. A value that was not copied to the parking table is shown by
-/// its size.
+/// Formats a column as `name = value`. An oversized value is shown by its size.
 fn column_line(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusLine {
     let value = match (value, omitted_bytes) {
         (Some(value), _) => truncate_with_ellipsis(value, MAX_VALUE_CHARS),
         (None, Some(bytes)) => {
-            format!("({}, stored only in the outbox table)", show_bytes(*bytes as f64))
+            format!("({}, too large to show)", show_bytes(*bytes as f64))
         }
         (None, None) => "null".to_owned(),
     };
@@ -268,7 +267,7 @@ mod tests {
         row         in public.outbox, 2KiB
                     aggregate_type = refund
                     trace = null
-                    payload = (3MiB, stored only in the outbox table)
+                    payload = (3MiB, too large to show)
         fix         allow the relay's user to write to the topic `refund`
         to retry it now:
           pgoutbox parked retry --table public.outbox --id 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21

@@ -364,7 +364,7 @@ async fn record_slot_and_timeline(
             if !is_own_slot {
                 info!(slot, %position, "adopting a slot that pgoutbox did not create");
             }
-            store::create_relay(session, slot, position, is_own_slot).await?;
+            store::create_relay(session, source, slot, position, is_own_slot).await?;
         }
         Some(stored) if stored.row.timeline == timeline => return Ok(()),
         // The timeline differs without a promotion: none was stored yet (0), or the server has a

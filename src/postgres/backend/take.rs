@@ -23,6 +23,7 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::progress::next_session;
 use crate::postgres::state::{SessionAction, Source, StreamStart};
 use crate::postgres::store::lease::{self, LEASE_DURATION};
+use crate::postgres::store::relay_row::salt;
 use crate::postgres::store::{
     RelayView, StateOwner, StateTransaction, TableGap, deployment, parked,
 };
@@ -161,6 +162,7 @@ impl Postgres {
         // The store calls PostgreSQL's WAL functions only in a streaming session, because polling
         // must work on servers that lack them.
         owner.claim.is_streaming = action == SessionAction::Stream;
+        owner.claim.reads_tables = walsender.is_none();
 
         // The overlap's digests stay valid only if no other session and no server restart came in
         // between. Each takeover adds 1 to the epoch, and `server_run` changes whenever
@@ -198,12 +200,13 @@ impl Postgres {
             deferred_tables: uncompared.failures.keys().map(schema_and_table).collect(),
             ..SessionStart::default()
         };
+        start.deduplication.salt = salt::read(session, slot).await?;
         // Sinks put each table's number of recoveries into their deduplication IDs. Receivers would
         // otherwise discard the events that `pgoutbox recover` has requested again.
         for entry in owner.state().registry.tables.values() {
             if let Some(count) = entry.recoveries {
                 let (schema, table) = schema_and_table(&entry.name);
-                start.recoveries.entry(schema).or_default().insert(table, count);
+                start.deduplication.recoveries.entry(schema).or_default().insert(table, count);
             }
         }
         Ok(Takeover { owner, catalog, uncompared, start })

@@ -18,8 +18,8 @@
 //!
 //! A stored event is a *copy* if a backfill or a poll will read its outbox row again. Copies and
 //! rows are matched by a *digest*, a hash of the event's values. A value that is too large to store
-//! is *omitted*, and is read from the outbox row when it is needed. Texts are stored *escaped*
-//! where they have bytes that the database's encoding cannot represent.
+//! is *omitted* from the event's row, and the server copies it to a row of its own. Texts are
+//! stored *escaped* where they have bytes that the database's encoding cannot represent.
 //!
 //! Writes go through `EpochClaim::execute_fenced`, which binds the slot to `$1` and the epoch to
 //! `$2`, and returns the places of the changed rows. In their SQL, `kept` is the stored row, and
@@ -32,6 +32,7 @@
 //! | `lookup` | Builds the SQL that finds rows by their place |
 //! | `claim` | Fences writes by the epoch. A rejected write fails with the code `EPOCH_LOST` |
 //! | `outbox_row` | Says which outbox rows have a stored event, and which are *referenced* by an event that omits their large values |
+//! | `value_row` | Copies omitted values from the outbox row, and reads them for a retry |
 //! | `write` | Inserts, updates and removes events |
 //! | `read` | Summarizes the table when a session starts, lists the settled events (all but the `halted` ones), and loads pages for retries |
 //! | `shapes` | Relates a stored event's columns to those that its table has now |
@@ -48,6 +49,7 @@ mod stored;
 mod lookup;
 mod claim;
 mod outbox_row;
+mod value_row;
 mod write;
 mod shapes;
 mod read;
@@ -68,4 +70,6 @@ pub use operator::{check_unambiguous, find, requeue, show, skip};
 pub use outbox_row::{are_stored, parked_ids_sql, referenced_ids_sql};
 pub use read::{load, queues, settled_events, settled_since, totals};
 pub use rerouting::{rename_tables, reroute};
+pub use value_row::delete_orphaned_values;
+pub(super) use value_row::value_slot_sql;
 pub use write::{ParkedWrite, make_dead_letter, park, record_rejection, remove};

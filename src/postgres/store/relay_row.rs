@@ -3,6 +3,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `import`, `mirror` | Upgrades from older formats, and a copy in the older format for a downgrade |
+//! | `salt` | The salt of the relay's deduplication IDs |
 //! | `stored`, `write` | Reading and writing the state |
 //! | `view` | Reading the state together with the tables and the slot |
 //! | `created_slot` | Which slot an interrupted `init` has created |
@@ -11,6 +12,7 @@
 
 mod import;
 mod mirror;
+pub mod salt;
 pub(super) mod stored;
 pub(super) mod write;
 pub(super) mod view;

@@ -59,7 +59,7 @@ use crate::relay::status::board::TrafficBoard;
 use crate::relay::status::journal::Journal;
 use crate::relay::status::state::SinkStatus;
 use crate::routing::{Router, SinkIndex};
-use crate::sink::{Mailbox, ReceiptedRecord, Recoveries, Sink};
+use crate::sink::{DeduplicationScope, Mailbox, ReceiptedRecord, Sink};
 
 #[derive(Debug)]
 pub struct Dispatch {
@@ -168,15 +168,11 @@ impl Dispatch {
         }
     }
 
-    /// Forgets the events of the previous session, and passes `recoveries` to the sinks.
-    ///
-    /// `recoveries` counts per table how often `pgoutbox recover` has requested its rows again. A
-    /// sink includes the count in its deduplication IDs, so that its receiver does not discard
-    /// those rows.
-    pub(super) fn begin_session(&mut self, recoveries: &Recoveries) {
+    /// Forgets the events of the previous session, and passes `scope` to the sinks.
+    pub(super) fn begin_session(&mut self, scope: &DeduplicationScope) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.begin_session();
-            dispatcher.sink.set_recoveries(recoveries);
+            dispatcher.sink.set_deduplication_scope(scope);
         }
         self.sinks_mut().for_each(SinkDispatcher::begin_session);
     }

@@ -53,8 +53,6 @@ pub struct Pipeline {
 pub(super) struct Limits {
     pub(super) window_events: usize,
     pub(super) window_bytes: usize,
-    /// The size in bytes above which an event is undeliverable.
-    pub(super) max_event_size: usize,
     /// The most events and bytes that the store may hold.
     pub(super) parked: ParkedTotals,
     /// After this many rejections, an invalid event becomes a dead letter. With `None`, it is
@@ -77,7 +75,6 @@ impl Pipeline {
         let limits = Limits {
             window_events: config.source.limits().window_events,
             window_bytes: config.source.limits().window_bytes,
-            max_event_size: config.source.limits().max_event_size,
             parked: ParkedTotals {
                 events: config.parking.max_events as u64,
                 bytes: config.parking.max_bytes,

@@ -16,7 +16,7 @@ const ID_BYTES: usize = 16;
 /// The length prefix of a NULL field, which distinguishes it from an empty one.
 const NULL_LENGTH: u64 = u64::MAX;
 
-/// Returns the ID of `event` as 32 hexadecimal digits. `relay` is the relay's name. `key` is the
+/// Returns the ID of `event` as 32 hexadecimal digits. `salt` identifies the relay. `key` is the
 /// message key, or `None` if the event has none or the receiver does not get it.
 ///
 /// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss.
@@ -27,7 +27,7 @@ const NULL_LENGTH: u64 = u64::MAX;
 /// A resend, a dead letter or a Cassandra sweep repeats an event on purpose. The header that it
 /// adds to the message changes the ID, so that the receiver does not discard the repetition.
 pub(super) fn deduplication_id(
-    relay: &str,
+    salt: &str,
     is_polling: bool,
     event: &RoutedEvent,
     key: Option<&[u8]>,
@@ -46,7 +46,7 @@ pub(super) fn deduplication_id(
     // `event` is the outgoing message, and its field `event` is the outbox row from which it was
     // built.
     let row = &event.event;
-    for text in [relay, &row.shape.schema, &row.shape.table, &event.destination.name()] {
+    for text in [salt, &row.shape.schema, &row.shape.table, &event.destination.name()] {
         hash_field(Some(text.as_bytes()));
     }
     hash_field(Some(&event.id));

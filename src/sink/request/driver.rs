@@ -35,7 +35,8 @@ const FAILURE_DELAY: Duration = Duration::from_millis(50);
 pub(super) struct RequestDriver<C> {
     pub connector: C,
     pub inbox: Arc<RequestInbox>,
-    pub relay_name: String,
+    /// The salt of the deduplication IDs, unless the relay has stored one.
+    pub default_salt: String,
     /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
     pub metrics: SinkMetrics,
@@ -224,10 +225,13 @@ impl<C: Connector> RequestDriver<C> {
 
     fn deduplication_id(&self, event: &RoutedEvent) -> String {
         let key = if C::SENDS_MESSAGE_KEY { event.key.as_deref() } else { None };
-        let hash = deduplication_id(&self.relay_name, self.is_polling, event, key);
+        let scope = self.inbox.deduplication_scope.lock();
+        let salt = scope.salt.as_ref().unwrap_or(&self.default_salt);
+        let hash = deduplication_id(salt, self.is_polling, event, key);
         // The suffix counts how often `pgoutbox recover` has requested this table's rows again.
         if C::RECOVERY_CHANGES_DEDUPLICATION_IDS
-            && let Some(count) = self.inbox.recovery_count(&event.event.shape)
+            && let Some(tables) = scope.recoveries.get(&event.event.shape.schema)
+            && let Some(count) = tables.get(&event.event.shape.table)
         {
             return format!("{hash}-{count}");
         }

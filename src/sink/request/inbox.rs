@@ -8,9 +8,8 @@ use std::mem;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::outbox::Shape;
 use crate::routing::RoutedEvent;
-use crate::sink::{DeliveryId, Mailbox, Pace, Recoveries, SinkUpdate};
+use crate::sink::{DeduplicationScope, DeliveryId, Mailbox, Pace, SinkUpdate};
 
 #[derive(Debug)]
 pub(super) struct RequestInbox {
@@ -23,9 +22,7 @@ pub(super) struct RequestInbox {
     pub capacity: usize,
     /// The most events in one request.
     pub batch_size: usize,
-    /// How often `pgoutbox recover` has requested each table's rows. A sink may append that count
-    /// to its deduplication IDs.
-    pub recoveries: Mutex<Recoveries>,
+    pub deduplication_scope: Mutex<DeduplicationScope>,
     state: Mutex<InboxState>,
 }
 
@@ -80,7 +77,7 @@ impl RequestInbox {
             retry_requested: Notify::new(),
             capacity,
             batch_size,
-            recoveries: Mutex::default(),
+            deduplication_scope: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -110,11 +107,6 @@ impl RequestInbox {
             self.state.lock().flush();
         }
         self.work_available.notify_one();
-    }
-
-    /// Returns the count in `recoveries` for the table of `shape`, if it has one.
-    pub(super) fn recovery_count(&self, shape: &Shape) -> Option<u32> {
-        self.recoveries.lock().get(&shape.schema)?.get(&shape.table).copied()
     }
 
     /// Removes the oldest events from the queue, for the driver to send. With batches, they are all

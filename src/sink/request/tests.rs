@@ -212,7 +212,8 @@ async fn only_a_retry_repeats_a_deduplication_id() {
     for recovery_count in [None, Some(1), Some(u32::MAX)] {
         if let Some(count) = recovery_count {
             let tables = [("outbox".to_owned(), count)].into();
-            fixture.sink.set_recoveries(&Recoveries::from([("public".to_owned(), tables)]));
+            let recoveries = [("public".to_owned(), tables)].into();
+            fixture.sink.set_deduplication_scope(&DeduplicationScope { salt: None, recoveries });
         }
         for message in &messages {
             let id = fixture.deduplication_id(message).await;
@@ -235,7 +236,9 @@ impl Fixture {
         let mailbox = Mailbox::default();
         let metrics = Metrics::new("relay", ["sink"]).unwrap();
         let context = SinkContext {
+            #[cfg(feature = "nats")]
             relay: "relay",
+            default_salt: "relay".to_owned(),
             is_polling: false,
             is_test_start: false,
             broker_wait: BrokerWait::Required,

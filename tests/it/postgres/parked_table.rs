@@ -173,6 +173,7 @@ fn parked_event(
         key,
         refusal: None,
         state: ParkedState::Parked,
+        is_value_missing: false,
     }
 }
 

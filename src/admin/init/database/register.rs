@@ -412,7 +412,8 @@ impl Init<'_> {
 
         let has_current_format = StateFormat::of_table(session).await? == StateFormat::Current;
         let was_created =
-            store::create_relay(session, name, state.checkpoint.position, is_own_slot).await?;
+            store::create_relay(session, source, name, state.checkpoint.position, is_own_slot)
+                .await?;
         // A concurrent `init` may have created the relay first.
         if !was_created {
             return Ok(());

@@ -105,8 +105,14 @@ impl Init<'_> {
             // The shard will get a new slot instead of adopting another client's. Its position is
             // zero until that slot is created.
             let is_own_slot = true;
-            let is_new =
-                store::create_relay(session, shard_name(shard), Lsn::ZERO, is_own_slot).await?;
+            let is_new = store::create_relay(
+                session,
+                &shard.source,
+                shard_name(shard),
+                Lsn::ZERO,
+                is_own_slot,
+            )
+            .await?;
             if is_new {
                 let extra_table_oids = Vec::new();
                 let catalog = Catalog::read(session, &shard.source, extra_table_oids).await?;

@@ -155,6 +155,7 @@ impl ParkedRecord {
             key: self.key(),
             refusal: self.refusal(),
             state: self.state,
+            is_value_missing: false,
         })
     }
 

@@ -380,7 +380,7 @@ impl Cleaning {
         let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
         if parked > 0 {
             self.report.undeleted.push(UndeletedRows {
-                by: "parked events whose values are stored only in those rows".to_owned(),
+                by: "parked events that exceed `max_event_size`".to_owned(),
                 rows: parked,
                 fix: format!("`{PARKED_LIST}`"),
                 reason: KeepReason::Parked,

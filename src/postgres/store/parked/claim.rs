@@ -42,6 +42,8 @@ pub struct EpochClaim {
     /// PostgreSQL's WAL functions, because polling has to work on servers that do not offer
     /// them.
     pub is_streaming: bool,
+    /// Whether the session's events come from a poll or a backfill, and not from the slot.
+    pub reads_tables: bool,
     /// The tables as of the takeover, by which the columns of stored events are interpreted.
     pub catalog: Arc<Catalog>,
     /// Determines which bytes must be escaped in this database's text columns.
@@ -73,8 +75,9 @@ impl EpochClaim {
             slot: slot.to_owned(),
             epoch: row.get(0),
             server_run,
-            // A session fills in `is_streaming` and `catalog` after this call.
+            // A session fills in the next three fields after this call.
             is_streaming: true,
+            reads_tables: false,
             catalog: Arc::new(Catalog::of([])),
             encoding,
         };

@@ -18,6 +18,7 @@ use super::read::decode_event;
 use super::rerouting::rename_tables;
 use super::shapes::StoredShapes;
 use super::stored::{IS_PENDING_DEAD_LETTER, StoredEvent, unescape_string};
+use super::value_row::{event_and_value_locations_sql, value_slot_sql};
 use super::{CopyFilter, EpochClaim};
 use crate::config::PostgresConfig;
 use crate::outbox::{Place, Value};
@@ -280,13 +281,15 @@ impl EpochClaim {
         if sabotage::active(Fault::KeepForeignPositions) {
             return Ok(());
         }
-        // The new ordinals continue after those that are already in use at that LSN.
+        // The new ordinals continue after those that are already in use at that LSN. An event and
+        // its value row have the same rank, and so stay together.
+        let is_own = format!("slot IN ($1, {})", value_slot_sql("$1"));
         let sql = format!(
             "UPDATE pgoutbox.parked AS kept SET commit_lsn = '{RENUMBERED_LSN}', ordinal = ranked.ordinal
              FROM claim, (
-                 SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
-                            SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn = '{RENUMBERED_LSN}') AS ordinal
-                 FROM pgoutbox.parked WHERE slot = $1 AND commit_lsn > '{RENUMBERED_LSN}') AS ranked
+                 SELECT ctid AS location, dense_rank() OVER (ORDER BY commit_lsn, ordinal, id) + (
+                            SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE {is_own} AND commit_lsn = '{RENUMBERED_LSN}') AS ordinal
+                 FROM pgoutbox.parked WHERE {is_own} AND commit_lsn > '{RENUMBERED_LSN}') AS ranked
              WHERE kept.ctid = ranked.location"
         );
         self.execute_fenced(session, "renumbering parked events", &sql, &[]).await.map(drop)
@@ -308,12 +311,19 @@ impl EpochClaim {
         });
         let own_slot = literal(&self.slot);
         let from = literal(from);
-        // The new ordinals continue after those that this relay already uses at that LSN.
+        let own_value_slot = value_slot_sql(&own_slot);
+        let locations = event_and_value_locations_sql("event");
+        // The new ordinals continue after those that this relay already uses at that LSN. An event
+        // and its value row have the same rank, and so stay together.
         let sql = format!(
-            "UPDATE pgoutbox.parked AS kept SET slot = {own_slot}, commit_lsn = '{RENUMBERED_LSN}', ordinal = ranked.ordinal
-             FROM (SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
-                              SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = {own_slot} AND commit_lsn = '{RENUMBERED_LSN}') AS ordinal
-                   FROM pgoutbox.parked WHERE slot = {from} AND fate = 'skipped' AND {chosen}) AS ranked
+            "UPDATE pgoutbox.parked AS kept
+             SET slot = CASE WHEN kept.slot = {from} THEN {own_slot} ELSE {own_value_slot} END,
+                 commit_lsn = '{RENUMBERED_LSN}', ordinal = ranked.ordinal
+             FROM (SELECT ctid AS location, dense_rank() OVER (ORDER BY commit_lsn, ordinal, id) + (
+                              SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked
+                              WHERE slot IN ({own_slot}, {own_value_slot}) AND commit_lsn = '{RENUMBERED_LSN}') AS ordinal
+                   FROM pgoutbox.parked WHERE ctid = ANY (ARRAY(
+                       SELECT {locations} FROM pgoutbox.parked AS event WHERE slot = {from} AND fate = 'skipped' AND {chosen}))) AS ranked
              WHERE kept.ctid = ranked.location"
         );
         session.execute("moving skipped events", Limits::SCAN, &sql).await

@@ -1,10 +1,10 @@
 //! Relates the events in `pgoutbox.parked` to the outbox rows that they came from.
 //!
 //! A stored event has its row in the parallel arrays `column_names`, `column_types` and
-//! `column_values`. `column_lengths` has the length of each omitted value. Such a value must be
-//! read from the outbox row, so retention keeps that row. Names and IDs are stored in the `escape`
-//! format of `bytea`, and so are the values if `is_escaped` is set. Only `parked` and `halted`
-//! events still await delivery.
+//! `column_values`. `column_lengths` has the length of each omitted value. Retention keeps the
+//! outbox row of such an event, because an earlier release reads the value only from there. Names
+//! and IDs are stored in the `escape` format of `bytea`, and so are the values if `is_escaped` is
+//! set. Only `parked` and `halted` events still await delivery.
 
 use std::collections::HashSet;
 
@@ -25,45 +25,29 @@ const ERROR_CONTEXT: &str = "looking up an event's outbox row";
 pub(super) const VALUE_ENCODING_SQL: &str =
     "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
 
-/// Whether the event's row is still in its table, and the relay may read it. `id` is the event's ID
-/// as text.
-pub(super) async fn exists(
+/// Whether the event's row is certain to have left its table. `id` is the event's ID as text.
+pub(super) async fn is_gone(
     session: &SqlSession,
     event: &OutboxEvent,
     id: &str,
 ) -> Result<bool, Failure> {
     let Some(from_where) = row_lookup_sql(session, event, id).await? else { return Ok(false) };
-    let sql = format!("SELECT EXISTS (SELECT {from_where})");
-    let found = none_on_persistent_failure(session.query_opt(ERROR_CONTEXT, &sql, &[]).await)?;
-    Ok(found.is_some_and(|found| found.get(0)))
+    let sql = format!("SELECT {from_where} LIMIT 1");
+    match session.query_opt(ERROR_CONTEXT, &sql, &[]).await {
+        // The row may still exist if a privilege is missing, or after a rename.
+        Err(failure) if is_persistent(&failure) => Ok(false),
+        found => Ok(found?.is_none()),
+    }
 }
 
-/// Reads the current values of `columns` from the event's row, as the slot would send them. Returns
-/// `None` if the row is gone, if a value is NULL, or if together they exceed `max_bytes`.
-pub(super) async fn read_values(
+/// Like [`row_lookup_sql`], but the clauses match nothing if the row is ambiguous.
+pub(super) async fn sole_row_sql(
     session: &SqlSession,
     event: &OutboxEvent,
     id: &str,
-    columns: &[&str],
-    max_bytes: usize,
-) -> Result<Option<Vec<Vec<u8>>>, Failure> {
-    let Some(from_where) = row_lookup_sql(session, event, id).await? else { return Ok(None) };
-    // SQL's `format` uses the type's output function, as the slot does. A cast to `text` can give
-    // another result, as for `boolean`.
-    let text = |name: &String| format!("convert_to(format('%s', {name}), {VALUE_ENCODING_SQL})");
-    let names: Vec<_> = columns.iter().map(|name| escape_identifier(name)).collect();
-    let texts: Vec<_> = names.iter().map(text).collect();
-    let sql = format!(
-        "SELECT texts
-         FROM (SELECT ARRAY[{}] AS texts {from_where} AND num_nulls({}) = 0 LIMIT 1) AS found
-         WHERE (SELECT sum(octet_length(text)) FROM unnest(texts) AS text) <= $1",
-        texts.join(", "),
-        names.join(", "),
-    );
-    let max_bytes = i64::try_from(max_bytes).unwrap_or(i64::MAX);
-    let found =
-        none_on_persistent_failure(session.query_opt(ERROR_CONTEXT, &sql, &[&max_bytes]).await)?;
-    Ok(found.map(|found| found.get(0)))
+) -> Result<Option<String>, Failure> {
+    let from_where = row_lookup_sql(session, event, id).await?;
+    Ok(from_where.map(|clauses| format!("{clauses} AND (SELECT count(*) {clauses}) = 1")))
 }
 
 /// Returns a query for the IDs of the rows that retention must keep, because a stored event omits
@@ -170,9 +154,8 @@ pub(super) fn escaped_forms_sql(name: &str) -> String {
         .join(", ")
 }
 
-/// Returns the `FROM` and `WHERE` clauses that select the event's row. They match nothing if the
-/// row is ambiguous. Returns `None` for a logical message, or if the event's ID does not come from
-/// a column.
+/// Returns the `FROM` and `WHERE` clauses that select the event's row. Returns `None` for a logical
+/// message, or if the event's ID does not come from a column.
 async fn row_lookup_sql(
     session: &SqlSession,
     event: &OutboxEvent,
@@ -209,15 +192,5 @@ async fn row_lookup_sql(
             ));
         }
     }
-    // The subquery repeats the lookup, so that a row is selected only if it is the sole match.
-    Ok(Some(format!("{from_where} AND (SELECT count(*) {from_where}) = 1")))
-}
-
-/// Treats a failure that a retry would repeat, such as a missing table, column or privilege, as a
-/// missing row.
-fn none_on_persistent_failure<T>(result: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
-    match result {
-        Err(failure) if is_persistent(&failure) => Ok(None),
-        result => result,
-    }
+    Ok(Some(from_where))
 }

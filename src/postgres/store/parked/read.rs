@@ -11,12 +11,12 @@ use tokio_postgres::Row;
 use tokio_postgres::types::{PgLsn, ToSql};
 
 use super::lookup::{place_arrays, rows_at_place_sql};
-use super::outbox_row;
 use super::shapes::StoredShapes;
 use super::stored::{
     COLUMNS, ColumnReader, StoredEvent, StoredRefusal, StoredRowError, unescape_key,
     unescape_string,
 };
+use super::value_row::{Accept, ValueRow};
 use crate::config::PostgresConfig;
 use crate::outbox::{OutboxEvent, Place, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
@@ -184,7 +184,9 @@ pub async fn load(
             .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
         let Some(first) = page_starts.get(page_index).copied() else { continue };
         let mut event = decode_event(&stored, shapes.look_up(session, &stored).await?);
-        fetch_omitted(session, source, &stored, &mut event).await?;
+        if stored.has_omitted_values() {
+            fetch_omitted(session, slot, source, &stored, &mut event).await?;
+        }
         loaded_bytes += event.event.tuple.size();
         match pages.last_mut().filter(|page| page.first == first) {
             Some(page) => {
@@ -193,7 +195,7 @@ pub async fn load(
             }
             None => pages.push(ParkedPage { first, events: vec![event], next }),
         }
-        // The query's limit does not cover the values that are fetched from outbox rows.
+        // The query's limit does not cover the values that are fetched from value rows.
         if loaded_bytes >= max_bytes {
             break;
         }
@@ -325,27 +327,25 @@ fn add_pages_for_removed_queues(
     pages
 }
 
-/// Adds the event's omitted values from its outbox row, if that row exists and the whole event fits
-/// `max_event_size`.
+/// Adds the event's omitted values from its value row, if the whole event fits `max_event_size`.
+///
+/// An event without a value row gets one now, whether or not it fits. An earlier release may have
+/// parked it, or an operator may have restored its outbox row.
 pub(super) async fn fetch_omitted(
     session: &SqlSession,
+    slot: &str,
     source: &PostgresConfig,
     stored: &StoredEvent<'_>,
-    ParkedEvent { event, id, .. }: &mut ParkedEvent,
+    event: &mut ParkedEvent,
 ) -> Result<(), Failure> {
-    // A column has a stored length only if its value was omitted.
-    if let Some(lengths) = &stored.column_lengths {
-        let omitted =
-            || lengths.iter().zip(&event.shape.columns).filter(|(length, _)| length.is_some());
-        let names: Vec<_> = omitted().map(|(_, column)| &*column.name).collect();
-        let remaining_bytes = source.limits.max_event_size.saturating_sub(event.tuple.size());
-        let length = omitted().filter_map(|(length, _)| *length).map(u64::from).sum::<u64>();
-        if usize::try_from(length).is_ok_and(|length| length <= remaining_bytes)
-            && let Some(values) =
-                outbox_row::read_values(session, event, id, &names, remaining_bytes).await?
-        {
-            event.tuple = build_tuple(stored, &values);
-        }
+    let value_row = ValueRow::of(slot, stored);
+    if !value_row.ensure(session, event, Accept::CurrentValues).await? {
+        event.is_value_missing = true;
+        return Ok(());
+    }
+    let remaining_bytes = source.limits.max_event_size.saturating_sub(event.event.tuple.size());
+    if let Some(values) = value_row.read(session, remaining_bytes).await? {
+        event.event.tuple = build_tuple(stored, &values);
     }
     Ok(())
 }
@@ -366,11 +366,12 @@ pub(super) fn decode_event(stored: &StoredEvent<'_>, shape: Arc<Shape>) -> Parke
         key: unescape_key(stored.key.as_deref()),
         refusal: stored.refusal.to_refusal(),
         state: stored.state,
+        is_value_missing: false,
     }
 }
 
 /// Builds the event's row. `fetched_values` has the omitted values in column order, or is empty if
-/// they were not read from the outbox row.
+/// they were not read.
 fn build_tuple(stored: &StoredEvent<'_>, fetched_values: &[Vec<u8>]) -> Tuple {
     let values: Vec<_> = (0..stored.column_values.len()).map(|index| stored.value(index)).collect();
     let lengths = stored.column_lengths.iter().flatten().chain(std::iter::repeat(&None));

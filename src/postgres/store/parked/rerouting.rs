@@ -90,12 +90,13 @@ pub async fn reroute(
 
             // The current configuration decides the event's sink, destination and ordering key.
             let mut assignment = rerouter.assign(&event);
-            // The route or the key may depend on a value that was too large to store, and must be
-            // fetched from the outbox row.
+            // The route or the key may depend on an omitted value, which can be fetched if it fits.
             if row.stored.has_omitted_values()
+                && row.stored.omitted_bytes() <= config.source.limits.max_event_size as u64
                 && (assignment.sink.is_none() || assignment.key.is_none())
             {
-                read::fetch_omitted(session, &config.source, &row.stored, &mut event).await?;
+                read::fetch_omitted(session, &claim.slot, &config.source, &row.stored, &mut event)
+                    .await?;
                 assignment = rerouter.assign(&event);
             }
 

@@ -181,9 +181,14 @@ impl<'a> StoredEvent<'a> {
         }
     }
 
-    /// Whether a value has to be read from the event's outbox row.
+    /// Whether the event needs a value row, because its own row lacks a value.
     pub(super) fn has_omitted_values(&self) -> bool {
         self.column_lengths.is_some()
+    }
+
+    /// Returns the total length of the omitted values.
+    pub(super) fn omitted_bytes(&self) -> u64 {
+        self.column_lengths.iter().flatten().flatten().copied().map(u64::from).sum()
     }
 
     pub(super) fn columns(&self) -> Vec<Column> {

@@ -2,12 +2,16 @@
 
 use std::collections::HashSet;
 
+use tracing::{error, warn};
+
 use super::lookup::{place_arrays, rows_at_place_sql};
 use super::stored::{COLUMNS, REFUSAL_COLUMNS, StoredEvent, StoredRefusal};
+use super::value_row::{Accept, ValueRow, event_and_value_locations_sql};
 use super::{EpochClaim, outbox_row};
-use crate::outbox::Place;
-use crate::postgres::client::SqlSession;
+use crate::outbox::{Place, Value};
+use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::replication::quote::literal;
+use crate::postgres::table::PgSnapshot;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
@@ -18,8 +22,8 @@ pub struct ParkedWrite {
     /// The end of the WAL after the write's commit. The events may be confirmed once this position
     /// is durable.
     pub barrier: Lsn,
-    /// The events that could not be stored, and so remain unsettled. Either a value is too large
-    /// to store and its outbox row is gone, or an event that was parked under an earlier
+    /// The events that could not be stored, and so remain unsettled. Either an omitted value
+    /// could not be copied from its outbox row, or an event that was parked under an earlier
     /// configuration occupies the place.
     pub missing: Vec<Place>,
 }
@@ -33,14 +37,35 @@ pub async fn park(
     events: &[ParkedEvent],
 ) -> Result<ParkedWrite, Failure> {
     let mut stored = Vec::with_capacity(events.len());
+    let mut uncopied = Vec::new();
     for event in events {
         let row = StoredEvent::new(event, claim.encoding);
-        // An oversized value is not stored, so a retry must read it from the outbox row. That
-        // concerns only `parked` events, because the relay does not load the others to retry them.
-        let needs_outbox_row = event.state == ParkedState::Parked && row.has_omitted_values();
-        if !needs_outbox_row || outbox_row::exists(session, &event.event, &event.id).await? {
+        // A halted event stays unsettled, so its source still has its values.
+        if !row.has_omitted_values() || event.state == ParkedState::Halted {
             stored.push(row);
+            continue;
         }
+        match copy_omitted_values(session, claim, event, &row).await? {
+            CopyOutcome::Copied => stored.push(row),
+            CopyOutcome::NotYetVisible => {}
+            CopyOutcome::OnlyInSource => uncopied.push(event),
+            CopyOutcome::Lost => {
+                error!(
+                    event = event.id,
+                    fix = "restore the event's outbox row, or skip the event",
+                    "an oversized event is stored without its value, which is lost: no outbox row has it"
+                );
+                stored.push(row);
+            }
+        }
+    }
+    if let Some(first) = uncopied.first() {
+        warn!(
+            event = first.id,
+            events = uncopied.len(),
+            fix = "raise `max_event_size` in the source's settings",
+            "an oversized event cannot be parked, and holds back the position: its outbox row is missing, changed or unreadable"
+        );
     }
 
     let context = "writing to `pgoutbox.parked`";
@@ -55,6 +80,56 @@ pub async fn park(
         barrier: claim.barrier(session).await?,
         missing: places.filter(|place| !written.contains(place)).collect(),
     })
+}
+
+/// The result of [`copy_omitted_values`].
+enum CopyOutcome {
+    Copied,
+    /// The slot has delivered a commit that queries do not see yet, for example because it waits
+    /// for a synchronous standby. A later write can find the row.
+    NotYetVisible,
+    /// The values cannot be copied, but the source can deliver them again for as long as the event
+    /// stays unsettled.
+    OnlyInSource,
+    /// The values cannot be copied, and waiting would not save them. The event is stored without
+    /// them, so that its loss stays on record.
+    Lost,
+}
+
+/// Creates the value row of `event`, which is about to be stored as `row`.
+async fn copy_omitted_values(
+    session: &SqlSession,
+    claim: &EpochClaim,
+    event: &ParkedEvent,
+    row: &StoredEvent<'_>,
+) -> Result<CopyOutcome, Failure> {
+    // This check comes first, because the commit may become visible just after a failed copy.
+    let is_logical_message = event.event.shape.schema.is_empty();
+    if !claim.reads_tables && !is_logical_message && !sees_commit(session, event).await? {
+        return Ok(CopyOutcome::NotYetVisible);
+    }
+    let accept = if claim.reads_tables { Accept::CurrentValues } else { Accept::OriginalLengths };
+    if ValueRow::of(&claim.slot, row).ensure(session, event, accept).await? {
+        return Ok(CopyOutcome::Copied);
+    }
+
+    // A dead letter or a skipped event must not hold back the position.
+    if event.state != ParkedState::Parked {
+        return Ok(CopyOutcome::Lost);
+    }
+    // The store also omits very large values that the relay has in memory, and can still send.
+    let lacks_value = event.event.tuple.values().any(|value| matches!(value, Value::Omitted(_)));
+    let is_lost = lacks_value
+        && claim.reads_tables
+        && outbox_row::is_gone(session, &event.event, &event.id).await?;
+    Ok(if is_lost { CopyOutcome::Lost } else { CopyOutcome::OnlyInSource })
+}
+
+/// Whether queries see the transaction that wrote `event`.
+async fn sees_commit(session: &SqlSession, event: &ParkedEvent) -> Result<bool, Failure> {
+    let text = functions::snapshot(session, /* given */ None).await?;
+    let snapshot = text.parse::<PgSnapshot>();
+    Ok(snapshot.is_ok_and(|snapshot| snapshot.sees(snapshot.widen_xid(event.transaction.xid))))
 }
 
 /// Returns the upsert for [`park`]. `$3` has the rows as one JSON array, because they differ in
@@ -112,27 +187,30 @@ pub(super) fn queue_hash_sql(route: &str, table: &str) -> String {
     )
 }
 
-/// Returns the condition that the row `kept` is a waiting event at one of the places in `$3` (LSNs)
-/// and `$4` (ordinals).
-fn is_at_places_sql() -> String {
+/// Returns the condition that the row `kept` belongs to a waiting event at one of the places in
+/// `$3` (LSNs) and `$4` (ordinals). `locations` is a select list with the `ctid` of each such row,
+/// in which `found` is the event.
+fn is_at_places_sql(locations: &str) -> String {
     let rows_at_place = rows_at_place_sql("$1", "place");
     format!(
         "kept.fate IN ('parked', 'halted') AND kept.ctid = ANY (ARRAY(
-             SELECT found.ctid
+             SELECT {locations}
              FROM unnest($3::text[]::pg_lsn[], $4::bigint[]) AS place (commit_lsn, ordinal)
-             CROSS JOIN LATERAL {rows_at_place} AS found))"
+             CROSS JOIN LATERAL {rows_at_place} AS found
+             WHERE found.fate IN ('parked', 'halted')))"
     )
 }
 
-/// Deletes events that were delivered, and returns the barrier of that write.
+/// Deletes events that were delivered, with their value rows, and returns the barrier of that
+/// write.
 pub async fn remove(
     session: &SqlSession,
     claim: &EpochClaim,
     places: &[Place],
 ) -> Result<Lsn, Failure> {
     let (positions, ordinals) = place_arrays(places);
-    let sql =
-        format!("DELETE FROM pgoutbox.parked AS kept USING claim WHERE {}", is_at_places_sql());
+    let is_removed = is_at_places_sql(&event_and_value_locations_sql("found"));
+    let sql = format!("DELETE FROM pgoutbox.parked AS kept USING claim WHERE {is_removed}");
     let context = "removing from `pgoutbox.parked`";
     claim.execute_fenced(session, context, &sql, &[&positions, &ordinals]).await?;
     claim.barrier(session).await
@@ -198,7 +276,7 @@ async fn update_refusal(
              SELECT {names} FROM json_to_record($5::text::json) AS given ({}))
          FROM claim WHERE {}",
         column_definitions.join(", "),
-        is_at_places_sql()
+        is_at_places_sql("found.ctid")
     );
     claim.execute_fenced(session, context, &sql, &[&positions, &ordinals, &refusal]).await.map(drop)
 }

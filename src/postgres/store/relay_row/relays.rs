@@ -16,6 +16,7 @@ use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::postgres::state::{Membership, Source, TableEntry};
 use crate::postgres::store::extra_row::orphans;
+use crate::postgres::store::parked::value_slot_sql;
 use crate::postgres::table::{StatusColumn, Table};
 use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
@@ -188,9 +189,12 @@ pub async fn plan_removal(
     let count = |column: usize| row.get::<_, i64>(column).unsigned_abs();
 
     // `pgoutbox.relay` also has each set's incomplete keys and pauses, which are deleted with the
-    // set's last member.
-    let is_orphan =
-        if table == "relay" { orphans::is_orphan_sql(&is_own) } else { "false".to_owned() };
+    // set's last member. `pgoutbox.parked` also has the oversized values of the relay's events.
+    let is_orphan = if table == "relay" {
+        orphans::is_orphan_sql(&is_own)
+    } else {
+        format!("slot = {}", value_slot_sql(&literal(slot)))
+    };
     let own_rows = count(0);
     let remaining_rows = count(1);
     Ok((

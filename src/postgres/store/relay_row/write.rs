@@ -16,7 +16,9 @@ use serde::Serialize;
 use tokio_postgres::types::ToSql;
 
 use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
+use super::salt;
 use super::stored::{StoredState, is_original_sql};
+use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::state::{Checkpoint, State};
 use crate::postgres::store::extra_row::{ExtraRowKind, orphans};
@@ -322,16 +324,19 @@ pub async fn amend_state(
     transaction.commit(&state).await
 }
 
-/// Creates the relay row, and returns whether it was missing. `position` is where the slot starts.
-/// `is_own_slot` is false if the relay adopts a slot that something else has created.
+/// Creates the relay row and the relay's salt, and returns whether the row was missing. `position`
+/// is where the slot starts. `is_own_slot` is false if the relay adopts a slot that something else
+/// has created.
 pub async fn create_relay(
     session: &SqlSession,
+    source: &PostgresConfig,
     slot: &str,
     position: Lsn,
     is_own_slot: bool,
 ) -> Result<bool, Failure> {
     // A new relay must not inherit the incomplete keys or the pauses of a removed one.
     orphans::clear(session).await?;
+    salt::assign(session, slot, source.sharding.set_name.as_deref().unwrap_or(slot)).await?;
     Ok(session
         .query_opt(WRITING, CREATE_RELAY, &[&slot, &position.to_string(), &is_own_slot])
         .await?

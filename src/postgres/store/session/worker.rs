@@ -43,12 +43,18 @@ const RETRY_BACKOFF: BackoffPolicy =
 const MAX_LOAD_BYTES: usize = 4 << 20;
 
 /// Reads the summary of the stored events that a session starts with. `position` is where its
-/// source begins.
+/// source begins. Events may have been deleted since the last summary, so this also deletes the
+/// values that they have left behind.
 pub async fn read_content(
     session: &SqlSession,
     claim: &EpochClaim,
     position: Lsn,
 ) -> Result<StoreContent, Failure> {
+    // Unused values only take space, so a failure here must not stop the relay.
+    if let Err(failure) = parked::delete_orphaned_values(session, claim).await {
+        debug!(%failure, "cannot delete the values of removed events");
+    }
+
     let slot = &claim.slot;
     Ok(StoreContent {
         queues: parked::queues(session, slot).await?,

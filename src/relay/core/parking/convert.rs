@@ -106,6 +106,7 @@ pub(super) fn to_parked_event(
         },
         refusal: event.rejection.clone(),
         state,
+        is_value_missing: false,
     }
 }
 

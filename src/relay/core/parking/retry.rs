@@ -11,7 +11,7 @@
 use tracing::warn;
 
 use super::{Parker, convert};
-use crate::outbox::{OutboxEvent, Position, Value};
+use crate::outbox::{OutboxEvent, Position};
 use crate::primitives::failure::Failure;
 use crate::primitives::window::WindowReservation;
 use crate::relay::core::context::Context;
@@ -158,7 +158,9 @@ impl Parker {
         retry: RetryId,
         stored: ParkedEvent,
     ) {
-        let ParkedEvent { place, event, transaction, refusal: rejection, id, .. } = stored;
+        let ParkedEvent {
+            place, event, transaction, refusal: rejection, id, is_value_missing, ..
+        } = stored;
         let origin = Origin::Stored { retry };
         // The event stays stored if its key has abandoned this retry, as happens when an earlier
         // event of the page cannot be routed.
@@ -179,7 +181,7 @@ impl Parker {
                     return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
                 }
                 Routed::Undeliverable(event) => {
-                    let event = explain_missing_row(event, cx.pipeline.limits.max_event_size);
+                    let event = if is_value_missing { explain_missing_value(event) } else { event };
                     return self.on_stored_unroutable(cx, &event, retry, place, rejection.as_ref());
                 }
                 Routed::Dropped(dropped_row, route) => (dropped_row, Some(route)),
@@ -229,27 +231,17 @@ impl Parker {
     }
 }
 
-/// Replaces a misleading "too large" error of a stored event.
-///
-/// An oversized event is parked without its large values, which the store reads from the outbox row
-/// for a retry. If the event now fits the size limit and still lacks a value, the real problem is
-/// that the store could not read that row.
-fn explain_missing_row(event: Undeliverable, max_event_size: usize) -> Undeliverable {
+/// Replaces the "too large" error of a stored event whose oversized value the store cannot supply.
+/// That error would advise a higher size limit, which is not enough to deliver the event.
+fn explain_missing_value(event: Undeliverable) -> Undeliverable {
     let shape = &event.event.shape;
-    let tuple = &event.event.tuple;
-    let omitted_lengths = tuple.values().map(|value| match value {
-        Value::Omitted(length) => u64::from(length),
-        _ => 0,
-    });
-    let size = omitted_lengths.sum::<u64>() + tuple.size() as u64;
-    let has_too_large_error = event.code == "too_large";
     let is_logical_message = shape.schema.is_empty();
-    if !has_too_large_error || is_logical_message || size > max_event_size as u64 {
+    if event.code != "too_large" || is_logical_message {
         return event;
     }
 
     let message = format!(
-        "its oversized value is stored only in `{}.{}`, where the row is missing, changed or unreadable",
+        "its oversized value could not be copied from `{}.{}`, where the row is missing, changed or unreadable",
         shape.schema, shape.table
     );
     let fix =

@@ -28,8 +28,8 @@ pub struct HeldEvent {
     /// The state that its row will have in the store. A halting event has `Halted`, and is only
     /// copied there.
     pub state: ParkedState,
-    /// The source left out a column value that exceeded the size limit. A retry from the store
-    /// reads it from the outbox row.
+    /// The source left out a column value that exceeded the size limit. The store copies it from
+    /// the outbox row.
     pub has_omitted_value: bool,
     /// When the event first failed or began to wait. The delay before it is parked counts from
     /// here.

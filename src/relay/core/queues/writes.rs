@@ -24,8 +24,8 @@ use crate::relay::parked::{ParkedState, ParkedTotals};
 /// Most failures end within this time, so an event is held for this long before it is written.
 const PARKING_DELAY: Duration = Duration::from_secs(10);
 const FAILED_WRITE_DELAY: Duration = Duration::from_secs(2);
-/// An oversized event is stored as a reference to its outbox row. If that row is missing, the write
-/// is repeated after this time, because the slot can deliver a row before queries see it.
+/// The store copies an oversized value from the event's outbox row. If that row is missing, the
+/// write is repeated after this time, because the slot can deliver a row before queries see it.
 const MISSING_ROW_DELAY: Duration = Duration::from_secs(10);
 /// The size limit of one write. Its last event may exceed the limit on bytes.
 const MAX_WRITE_SIZE: ParkedTotals = ParkedTotals { events: 1000, bytes: 8 << 20 };
@@ -152,8 +152,9 @@ impl Queues {
                 && self.only_awaits_catch_up(*id);
             let is_withheld = (is_suspended && self.awaits_recovery(*id))
                 || self.stays_in_memory_for_schema_refresh(*id, held, now);
-            // The delay leaves time for a retry, which a paused sink does not get.
-            let is_due = is_overdue || self.is_paused(id.sink);
+            // The delay leaves time for a retry, which a paused sink does not get. An omitted value
+            // must be copied before the application deletes its outbox row.
+            let is_due = is_overdue || self.is_paused(id.sink) || first.has_omitted_value;
             let mode = match required {
                 Some(mode) => mode,
                 None if self.store.is_full() => return None,
@@ -193,7 +194,7 @@ impl Queues {
                 events += 1;
                 bytes += size;
                 held.writing_count += 1;
-                // An event with a value that was too large to read is stored as a reference to its
+                // The store copies a value that was too large to read from the event's
                 // outbox row, which fails if that row is missing. The key's later
                 // events must not be stored without it, so they wait for another write.
                 if event.has_omitted_value {
@@ -254,7 +255,7 @@ impl Queues {
 
     /// Returns how to write this queue if `flush` selects it, so that the position can advance or
     /// an operator can see its events. `is_overdue` says that its first event has waited for
-    /// [`PARKING_DELAY`], or that its sink is paused. `is_withheld` keeps the events in memory,
+    /// [`PARKING_DELAY`], or need not wait. `is_withheld` keeps the events in memory,
     /// because parking is suspended or they wait for a schema refresh.
     fn optional_write(
         &self,

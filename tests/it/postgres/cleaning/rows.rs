@@ -162,7 +162,7 @@ async fn a_relay_that_polls_holds_back_only_the_tables_that_it_reads(server: Ser
     assert_eq!(held[0]["rows"], 10, "{held}");
 }
 
-/// An event above `max_event_size` is parked without its payload, which only its row has.
+/// After a rollback, an earlier release would read an oversized event's payload from its row.
 async fn a_row_that_a_parked_event_needs_is_kept(server: Server) {
     let database = database_with_outbox(server, "needed").await;
     let topics = Topics::new(&kafka_brokers(), "needed");

@@ -1,10 +1,10 @@
 //! Tests that a parked event is loaded with exactly the values that it was stored with, in every
 //! database encoding.
 //!
-//! A [`Value::Omitted`] must be loaded from its outbox row, if it fits `max_event_size`, which is
-//! 1 KiB here. `fixture.row("", "note", …)` builds a logical message with the prefix `note`.
-//! `Fixture::park` returns the places of the events that it could not store. The LSN 7 and the
-//! error code 29 are arbitrary.
+//! A [`Value::Omitted`] must be copied from its outbox row, and loaded if it fits `max_event_size`,
+//! which is 1 KiB here. `fixture.row("", "note", …)` builds a logical message with the prefix
+//! `note`. `Fixture::park` returns the places of the events that it could not store. The LSN 7 and
+//! the error code 29 are arbitrary.
 
 use pgoutbox::internals::outbox::{RoleSource, Value};
 
@@ -12,7 +12,10 @@ use super::*;
 
 on_postgres!(
     values_round_trip_byte_for_byte,
-    an_omitted_value_is_loaded_from_its_outbox_row,
+    an_omitted_value_is_copied_from_its_outbox_row,
+    a_commit_that_is_not_visible_yet_is_no_lost_row,
+    a_value_row_moves_and_is_deleted_with_its_event,
+    an_event_of_an_earlier_release_gets_its_value_row_when_it_is_loaded,
     values_from_outbox_rows_count_towards_the_size_of_a_load,
     an_oversized_logical_message_cannot_be_parked_because_it_has_no_row,
     a_table_that_is_no_longer_configured_has_no_roles
@@ -52,7 +55,7 @@ async fn values_round_trip_byte_for_byte(server: Server) {
     }
 }
 
-async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
+async fn an_omitted_value_is_copied_from_its_outbox_row(server: Server) {
     let fixture = Fixture::new(server).await;
     let id = "5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21";
     let columns = ["id", "type", "payload"];
@@ -87,11 +90,89 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
     };
     assert_eq!(payload().await, format!("\"{}\"", "x".repeat(100)));
 
-    // The value stays omitted if it exceeds `max_event_size` or its row is deleted.
-    fixture.sql().run("UPDATE outbox SET payload = to_jsonb(repeat('x', 1100))").await;
-    assert_eq!(payload().await, "Omitted(102)");
     fixture.sql().run("DELETE FROM outbox").await;
-    assert_eq!(payload().await, "Omitted(102)");
+    assert_eq!(payload().await, format!("\"{}\"", "x".repeat(100)));
+}
+
+const EVENT_ID: &str = "5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21";
+const COUNT_VALUE_ROWS: &str =
+    "SELECT count(*) FROM pgoutbox.parked WHERE slot LIKE '%/values/state'";
+
+/// Inserts an outbox row whose payload has `length` bytes, and returns its event, which omits that
+/// payload.
+async fn insert_with_omitted_payload(fixture: &Fixture, length: u32) -> ParkedEvent {
+    let insert = format!(
+        "INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload)
+         VALUES ('{EVENT_ID}', 'order', '1', 'Big', to_jsonb(repeat('x', {length} - 2)))"
+    );
+    fixture.sql().run(&insert).await;
+    let values = [Value::Text(EVENT_ID.as_bytes()), Value::Omitted(length)];
+    let row = fixture.row("public", "outbox", &["id", "payload"], values);
+    parked_event(place_at(7, 0), row, EVENT_ID, None)
+}
+
+async fn load_event(fixture: &Fixture, place: Place) -> ParkedEvent {
+    let (mut events, _) = fixture.load_pages(&[place], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
+    events.remove(0)
+}
+
+/// A dead letter is stored even without its value, so it shows whether the store gives the value
+/// up.
+async fn a_commit_that_is_not_visible_yet_is_no_lost_row(server: Server) {
+    let fixture = Fixture::new(server).await;
+    fixture.sql().run("BEGIN").await;
+    let mut event = insert_with_omitted_payload(&fixture, 100).await;
+    event.state = ParkedState::Dead;
+    let xid = fixture.sql().value("SELECT pg_current_xact_id()::xid").await;
+    event.transaction.xid = xid.unwrap().parse().unwrap();
+    let events = [event];
+    assert_eq!(fixture.park(&events).await, [place_at(7, 0)]);
+
+    fixture.sql().run("COMMIT").await;
+    assert_eq!(fixture.park(&events).await, []);
+    assert_eq!(fixture.sql().value(COUNT_VALUE_ROWS).await.unwrap(), "1");
+}
+
+async fn a_value_row_moves_and_is_deleted_with_its_event(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let Fixture { session, claim, .. } = &fixture;
+    let event = insert_with_omitted_payload(&fixture, 100).await;
+    assert_eq!(fixture.park(&[event]).await, []);
+    fixture.sql().run("DELETE FROM outbox").await;
+    let has_payload = async |place| {
+        parked::delete_orphaned_values(session, claim).await.unwrap();
+        matches!(load_event(&fixture, place).await.event.tuple.value(1), Some(Value::Text(_)))
+    };
+
+    // A restore renumbers the events.
+    claim.renumber(session).await.unwrap();
+    assert!(has_payload(place_at(0, 1)).await);
+
+    // A reshard passes a skipped event to another relay, where an operator retries it.
+    let skip_in_old_shard = "UPDATE pgoutbox.parked
+        SET slot = replace(slot, 'parked', 'old'), ordinal = 9, fate = replace(fate, 'parked', 'skipped')";
+    fixture.sql().run(skip_in_old_shard).await;
+    claim.adopt_skipped(session, "old", /* rows */ None).await.unwrap();
+    fixture.sql().run("UPDATE pgoutbox.parked SET fate = 'parked' WHERE fate = 'skipped'").await;
+    assert!(has_payload(place_at(0, 1)).await);
+
+    // An operator or an earlier release deletes only the event.
+    fixture.sql().run("DELETE FROM pgoutbox.parked WHERE fate = 'parked'").await;
+    parked::delete_orphaned_values(session, claim).await.unwrap();
+    assert_eq!(fixture.sql().value(COUNT_VALUE_ROWS).await.unwrap(), "0");
+}
+
+async fn an_event_of_an_earlier_release_gets_its_value_row_when_it_is_loaded(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let event = insert_with_omitted_payload(&fixture, 5000).await;
+    assert_eq!(fixture.park(&[event]).await, []);
+    fixture.sql().run("DELETE FROM pgoutbox.parked WHERE fate <> 'parked'").await;
+
+    // The value exceeds `max_event_size`, so it is copied but not read.
+    let loaded = load_event(&fixture, place_at(7, 0)).await;
+    assert_eq!(loaded.event.tuple.value(1), Some(Value::Omitted(5000)));
+    assert!(!loaded.is_value_missing);
+    assert_eq!(fixture.sql().value(COUNT_VALUE_ROWS).await.unwrap(), "1");
 }
 
 async fn values_from_outbox_rows_count_towards_the_size_of_a_load(server: Server) {

@@ -1,6 +1,6 @@
 //! Tests that parked events keep their order and payload when the configuration or their outbox
-//! table changes. An event that exceeds `max_event_size` is parked without its payload, which is
-//! later read from its outbox row.
+//! table changes. An event that exceeds `max_event_size` has its payload copied to a further row
+//! of `pgoutbox.parked`.
 
 use serde_json::{Value, json};
 
@@ -154,9 +154,11 @@ async fn an_oversized_event_is_delivered_after_its_columns_are_renamed(server: S
     );
 }
 
+/// The event has no copy of its payload, as if an earlier release had parked it.
 async fn a_missing_outbox_row_is_reported(server: Server) {
     let mut outbox = Outbox::with_parked(server).await;
-    outbox.database.sql().run("DELETE FROM outbox").await;
+    let delete = "DELETE FROM outbox; DELETE FROM pgoutbox.parked WHERE slot LIKE '%/values/state'";
+    outbox.database.sql().run(delete).await;
     outbox.set(MAX_EVENT_SIZE_SETTING, "1MiB");
     let mut relay = Relay::streaming(&outbox.settings).await;
     let is_reported = |it: &Value| it["parked"]["obstacles"].to_string().contains("row is missing");

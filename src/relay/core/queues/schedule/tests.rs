@@ -41,6 +41,7 @@ fn parked_event(place: Place, tuple: Tuple) -> ParkedEvent {
         key: None,
         refusal: None,
         state: ParkedState::Parked,
+        is_value_missing: false,
     }
 }
 

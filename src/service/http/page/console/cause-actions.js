@@ -83,7 +83,7 @@ async function readFacts(id, cause) {
 function describeEvent(event) {
   /** @type {[string, string | null][]} */
   const columns = event.columns.map(({ name, value, omitted_bytes: omitted }) =>
-    [name, omitted ? `${bytes(omitted)}, too large to be kept` : value]);
+    [name, omitted ? `${bytes(omitted)}, too large to show` : value]);
   return [
     ["Type", event.event_type],
     ["Ordering key", event.key],
