@@ -55,7 +55,7 @@ pub enum NatsLogin {
 pub struct CreateStream {
     pub name: String,
     pub subjects: Vec<String>,
-    /// The number of replicas. `None` means three, or one if the servers cannot hold three.
+    /// The number of replicas. `None` means three, or one on a server outside a cluster.
     pub replicas: Option<usize>,
     pub max_age: Option<Duration>,
     pub max_bytes: Option<usize>,

@@ -19,6 +19,10 @@ const API_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_REPLICAS: usize = 3;
 /// The failure code for a missing stream, which is JetStream's `err_code` with the prefix `JS_`.
 const STREAM_NOT_FOUND: &str = "JS_10059";
+/// The failure code with which a server outside a cluster refuses more than one replica.
+const REPLICAS_NOT_SUPPORTED: &str = "JS_10074";
+/// JetStream's `err_code` while too few servers can take a replica, for example during a restart.
+const NO_SUITABLE_PEERS: u32 = 10005;
 /// JetStream's `err_code` while it cannot serve requests, for example during a leader election.
 const TEMPORARILY_UNAVAILABLE: u32 = 10008;
 
@@ -72,7 +76,7 @@ impl NatsConnection {
         let response = self.client.send_request(subject.clone(), request).await.ok();
         match response.and_then(|it| serde_json::from_slice(&it.payload).ok()) {
             Some(ApiResponse { error: Some(ApiError { err_code, description }), .. }) => {
-                let class = if err_code == TEMPORARILY_UNAVAILABLE {
+                let class = if matches!(err_code, TEMPORARILY_UNAVAILABLE | NO_SUITABLE_PEERS) {
                     FailureClass::Transient
                 } else {
                     FailureClass::Fixable
@@ -115,17 +119,16 @@ impl NatsConnection {
 
         let mut replicas = stream.replicas.unwrap_or(DEFAULT_REPLICAS);
         let mut created = self.send_create_request(stream, replicas).await;
-        // A single server, or a cluster that is too small, refuses the default number of replicas,
-        // so fall back to one. A refusal is `Fixable`, unlike a timeout or an outage.
-        let is_refused =
-            created.as_ref().is_err_and(|failure| failure.class() == FailureClass::Fixable);
-        if is_refused && stream.replicas.is_none() {
+        // Only a server outside a cluster gets a stream with one replica. A cluster also refuses
+        // replicas while a server restarts, and the stream would then lack them for good.
+        let is_standalone = created
+            .as_ref()
+            .is_err_and(|failure| failure.error_code() == Some(REPLICAS_NOT_SUPPORTED));
+        if is_standalone && stream.replicas.is_none() {
             replicas = 1;
             created = self.send_create_request(stream, replicas).await;
         }
-        created.map_err(|failure| {
-            failure.fix("correct the sink's `create_stream`, or create the stream yourself")
-        })?;
+        created.map_err(|failure| creation_failure(failure, replicas))?;
         tracing::info!(stream = stream.name, replicas, "created the stream");
         Ok(())
     }
@@ -165,6 +168,17 @@ impl NatsConnection {
         };
         timeout(API_TIMEOUT, diagnosis).await.ok()?
     }
+}
+
+/// Adds the fix to the `failure` to create a stream with this many `replicas`.
+fn creation_failure(failure: Failure, replicas: usize) -> Failure {
+    if failure.class() == FailureClass::Transient && replicas > 1 {
+        return failure.fix(format!(
+            "start the servers that are down: the stream needs {replicas} with enough storage; if \
+             the cluster is smaller, set `replicas` in the sink's `create_stream` to its size"
+        ));
+    }
+    failure.fix("correct the sink's `create_stream`, or create the stream yourself")
 }
 
 pub(super) fn no_stream_failure(subject: &str) -> Failure {

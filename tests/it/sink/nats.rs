@@ -339,3 +339,30 @@ async fn a_created_stream_passes_check_on_a_single_server_and_in_a_cluster() {
         assert_eq!(stream["config"]["num_replicas"], replicas);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_is_not_created_until_its_cluster_can_hold_three_replicas() {
+    let ports = [(); 3].map(|()| free_port());
+    let routes = json!(ports.map(|port| format!("nats://127.0.0.1:{port}")));
+    let start = |port: u16| {
+        NatsServer::start(&format!(
+            "cluster {{ name: c, listen: 127.0.0.1:{port}, routes: {routes} }}"
+        ))
+    };
+    let running = [ports[0], ports[1]].map(start);
+    let streams = running[0].streams().await;
+    // This waits until the two servers have elected a leader.
+    streams.create("READY", json!({"num_replicas": 2})).await;
+
+    let sink = json!({"nats": {"servers": running[0].url(), "create_stream": {}}});
+    let outbox = SinkOutbox::create(sink, json!({})).await;
+    let mut relay = Relay::start(&outbox.settings);
+    outbox.insert_many(0..1).await;
+    relay.wait_for_log(&["JS_10005", "start the servers that are down"]).await;
+
+    let _third = start(ports[2]);
+    outbox.wait_settled_with_parked([]).await;
+    let stream = streams.api("INFO.OUTBOX", json!({})).await;
+    assert_eq!(stream["config"]["num_replicas"], 3);
+    assert_eq!(stream["state"]["messages"], 1);
+}
