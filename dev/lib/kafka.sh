@@ -120,7 +120,6 @@ log.dirs=$3
 
 auto.create.topics.enable=true
 num.partitions=6
-log.retention.ms=-1
 # The default of 128 MiB would occupy a quarter of the heap.
 log.cleaner.dedupe.buffer.size=4194304
 

@@ -213,7 +213,7 @@ fn identity_of(location: &MessageLocation) -> u64 {
 /// holds unless a route takes the timestamp from a column other than `created_at`.
 fn has_comparable_timestamps(config: &Config<PostgresConfig>) -> bool {
     config.routes.iter().all(|route| match &route.message.timestamp {
-        TimestampConfig::Commit | TimestampConfig::Broker => true,
+        TimestampConfig::Auto | TimestampConfig::Commit | TimestampConfig::Broker => true,
         TimestampConfig::Column { column, .. } => {
             matches!(&*column.parts, [TemplatePart::Placeholder(name, _)] if name == "created_at")
         }

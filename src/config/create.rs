@@ -20,8 +20,8 @@ const MAX_REPLICATION_FACTOR: i32 = 10_000;
 pub struct CreateTopics {
     /// The number of partitions. `None` uses the brokers' `num.partitions`.
     pub partitions: Option<i32>,
-    /// The number of replicas of each partition. `None` uses the brokers'
-    /// `default.replication.factor`.
+    /// The number of replicas of each partition. With `None`, the sink derives it from the
+    /// brokers' settings.
     pub replication_factor: Option<i32>,
     /// Other topic settings by their Kafka names, such as `retention.ms`.
     pub config: BTreeMap<String, String>,

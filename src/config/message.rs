@@ -35,8 +35,11 @@ pub struct MessageConfig {
 /// Where a message's time comes from.
 #[derive(Clone, Debug, Default)]
 pub enum TimestampConfig {
-    /// The timestamp is the commit time of the event's transaction.
+    /// The timestamp is the commit time, unless that is so old that the broker would soon delete
+    /// the message.
     #[default]
+    Auto,
+    /// The timestamp is the commit time of the event's transaction, however old it is.
     Commit,
     /// The relay sets no timestamp, so the broker or its client library uses the current time.
     Broker,
@@ -111,7 +114,7 @@ pub(super) fn parse_message(
     let message = MessageConfig {
         payload: fields.read("payload", parse_payload)?,
         converters: fields.read("converters", converters::parse_converters)?.unwrap_or_default(),
-        timestamp: fields.read_or("timestamp", "commit", parse_timestamp)?,
+        timestamp: fields.read_or("timestamp", "auto", parse_timestamp)?,
         partition: fields.read("partition", Field::column_template)?,
         value: fields.read("value", parse_json_template)?,
         makes_tombstones: fields
@@ -140,8 +143,9 @@ fn parse_payload(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
 
 fn parse_timestamp(field: &Field<'_>) -> Result<TimestampConfig, ConfigError> {
     if !field.is_map() {
-        let requirement = "must be `commit`, `broker` or `{column: NAME}`";
+        let requirement = "must be `auto`, `commit`, `broker` or `{column: NAME}`";
         return field.parse_text(requirement, |text| match text {
+            "auto" => Some(TimestampConfig::Auto),
             "commit" => Some(TimestampConfig::Commit),
             "broker" => Some(TimestampConfig::Broker),
             _ => None,

@@ -289,7 +289,7 @@ fn common_mistakes_are_reported_with_their_location_and_a_correction() {
     tests/wrong/size.yaml:5:21: `source.postgres.window.bytes` must be a size, as in `8MiB` or `16MB`
     tests/wrong/tab.yaml:2:2: not valid YAML: tabs disallowed within this context (block indentation)
     tests/wrong/table_name.yaml:5:14: `source.postgres.tables[0]` must have double quotes around `OutBox`, as in SQL: `"OutBox"`
-    tests/wrong/timestamp.yaml:9:16: `routes[0].timestamp` must be `commit`, `broker` or `{column: NAME}`
+    tests/wrong/timestamp.yaml:9:16: `routes[0].timestamp` must be `auto`, `commit`, `broker` or `{column: NAME}`
     tests/wrong/topic_for_rabbitmq.yaml:9:5: `topic` does not apply to sink `tasks`, which takes `exchange` and `routing_key`
     tests/wrong/twice.yaml:10:1: duplicate key `on_halt`, first defined on line 8
     tests/wrong/variable.yaml:5:15: environment variable `PGOUTBOX_NOT_SET` is not set

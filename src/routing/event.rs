@@ -133,6 +133,9 @@ pub struct RoutedEvent {
     pub headers: Headers,
     /// The message timestamp, counted from the Unix epoch. With `None`, the broker assigns it.
     pub timestamp_micros: Option<i64>,
+    /// Whether the route has left the choice of the timestamp to the relay. A sink may then
+    /// replace one that would make its broker delete the message early.
+    pub has_default_timestamp: bool,
     /// The Kafka partition that the row requests, if the route's `partition` setting names a
     /// column for that. Routing does not check that the topic has this partition.
     pub partition: Option<u32>,

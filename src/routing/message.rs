@@ -18,7 +18,7 @@ use super::event::{ContentKind, Headers};
 use super::json::JsonTemplate;
 use super::row::{Row, ValueSource};
 use super::time::TimestampSource;
-use crate::config::{Converter, Filter, JsonConfig, MessageConfig, TemplateText};
+use crate::config::{Converter, Filter, JsonConfig, MessageConfig, TemplateText, TimestampConfig};
 use crate::outbox::{Role, Shape, Transaction, types};
 use crate::schema::RecordPart;
 
@@ -48,6 +48,8 @@ pub(super) struct MessageBuilder {
     makes_tombstones: bool,
     /// Whether the message's timestamp comes from the commit, a column or the broker.
     time: TimestampSource,
+    /// Whether the route has left the choice of the timestamp to the relay.
+    pub(super) has_default_timestamp: bool,
     /// The column with the partition number, if the route names one.
     partition: Option<ValueSource>,
     pub(super) cloudevents: Option<CloudEvents>,
@@ -119,6 +121,7 @@ impl MessageBuilder {
             value: config.value.as_ref().map(|value| JsonTemplate::bind(value, shape)),
             makes_tombstones: config.makes_tombstones,
             time: TimestampSource::bind(&config.timestamp, shape),
+            has_default_timestamp: matches!(config.timestamp, TimestampConfig::Auto),
             // If the row was written before the partition column was added, the key determines the
             // partition.
             partition: partition.filter(|source| !source.is_missing()),

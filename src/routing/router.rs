@@ -455,6 +455,7 @@ fn route_row(
         route.message.build(row, &transaction, &mut headers)?;
     route.apply_schemas(row, &destination, [&mut key, &mut value], &mut headers)?;
     let (value, content) = route.prepend_schema_id(value, content);
+    let has_default_timestamp = route.message.has_default_timestamp;
     let ordering_key = plan.ordering.key_hash(row)?;
 
     Ok(RowOutcome::Deliver(move |event| RoutedEvent {
@@ -467,6 +468,7 @@ fn route_row(
         content,
         headers,
         timestamp_micros,
+        has_default_timestamp,
         partition,
         event,
         transaction,

@@ -24,7 +24,7 @@ impl TimestampSource {
     /// Resolves the column that `config` names, if any, in `shape`.
     pub(super) fn bind(config: &TimestampConfig, shape: &Shape) -> Self {
         match config {
-            TimestampConfig::Commit => Self::Commit,
+            TimestampConfig::Auto | TimestampConfig::Commit => Self::Commit,
             TimestampConfig::Broker => Self::Broker,
             TimestampConfig::Column { column, unit } => {
                 let source =

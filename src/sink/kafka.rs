@@ -50,7 +50,7 @@
 //! | `create` | The creation of missing topics |
 //! | `driver` | The thread that polls the producers, and carries out the decisions of `pool` |
 //! | `error` | Messages and fixes for Kafka's error codes |
-//! | `expiry_reader` | Reading the producer expiry from the brokers |
+//! | `expiry_reader` | Periodically reading the producer expiry and the topics' retention from the brokers |
 //! | `failures` | Finding the event or topic that made deliveries fail |
 //! | `health` | Whether the cluster is reachable, and whether a partition hangs or is only slow |
 //! | `history`, `loss_checker` | Deciding whether a topic has lost records, and reading the partitions' ends for that |
@@ -66,6 +66,8 @@
 //! | `producer`, `producers` | One librdkafka producer with its callbacks, and the set of all current producers |
 //! | `properties`, `validate` | Building librdkafka's configuration, and checking it without a broker |
 //! | `replacement` | Closing the producers that are replaced, and reporting their failed events |
+//! | `replication` | The replication factor of a new topic |
+//! | `retention` | Choosing a record's timestamp, so that the topic's retention does not expire it on arrival |
 //! | `safe_settings` | The size limit and `min.insync.replicas` of a new topic, where the brokers' defaults are too low |
 //! | `settings` | The map of a topic's or broker's configuration entries |
 //! | `shared` | The state that all of the sink's threads use |
@@ -105,6 +107,8 @@ mod producer;
 mod producers;
 mod properties;
 mod replacement;
+mod replication;
+mod retention;
 mod safe_settings;
 mod settings;
 mod shared;
@@ -142,6 +146,8 @@ use self::failures::FailedDelivery;
 pub use self::identity::ClusterIdentity;
 use self::pool::Command;
 use self::producer::Producer;
+pub use self::retention::ORIGINAL_TIMESTAMP_HEADER;
+use self::retention::RecordTime;
 use self::shared::Shared;
 use self::size::SizeVerdict;
 pub use self::start::KafkaStartOptions;
@@ -182,6 +188,7 @@ impl KafkaSink {
         topic: &Topic,
         partition: u32,
         event: &RoutedEvent,
+        time: &RecordTime,
         size: usize,
     ) -> Option<Failure> {
         let error_context = &self.shared.error_context;
@@ -193,8 +200,8 @@ impl KafkaSink {
 
         let now = Instant::now();
         // The topic limits how far a timestamp may be from the current time.
-        if let (Some(limit), Some(time)) = (&state.timestamp_limit, timestamp_millis(event))
-            && limit.would_reject(time, Timestamp::now().as_micros().div_euclid(1000), now)
+        if let (Some(limit), Some(timestamp_ms)) = (&state.timestamp_limit, time.timestamp_ms)
+            && limit.would_reject(timestamp_ms, now_ms(), now)
         {
             return Some(error_context.topic_failure(&topic.name, Code::InvalidTimestamp));
         }
@@ -360,8 +367,11 @@ impl SinkClient for KafkaSink {
             return false;
         }
 
-        let size = size(event);
-        if let Some(failure) = self.local_rejection(topic, partition, event, size) {
+        let now_ms = now_ms();
+        let retention = topic.lock().retention;
+        let time = RecordTime::choose(event, retention, now_ms);
+        let size = size(event, &time);
+        if let Some(failure) = self.local_rejection(topic, partition, event, &time, size) {
             self.reject(id, failure);
             return true;
         }
@@ -381,8 +391,9 @@ impl SinkClient for KafkaSink {
         let updates_taken = self.shared.mailbox.updates_taken();
         let Some(producer_index) = pool.admit(lane, leader, updates_taken) else { return false };
 
-        let record = RecordToSend { id, lane, topic: &topic.name, producer_index, event, size };
-        match producers.submit(&record) {
+        let record =
+            RecordToSend { id, lane, topic: &topic.name, producer_index, event, time, size };
+        match producers.submit(&record, now_ms) {
             Ok(()) => {
                 topic.lock().on_sent(partition as usize, size);
                 // The driver needs waking if nothing was in flight before. The pool reads the clock
@@ -490,6 +501,7 @@ fn send(
     producer: &Producer,
     id: DeliveryId,
     event: &RoutedEvent,
+    time: &RecordTime,
     topic: &str,
     partition: u32,
 ) -> Result<(), Code> {
@@ -498,46 +510,26 @@ fn send(
         partition: Some(i32::try_from(partition).unwrap_or(i32::MAX)),
         payload: event.value.as_deref(),
         key: event.key.as_deref(),
-        timestamp: timestamp_millis(event),
-        headers: headers(event),
+        timestamp: time.timestamp_ms,
+        headers: headers(event, time),
         #[expect(clippy::cast_possible_truncation, reason = "ids count up from 0")]
         delivery_opaque: id.0 as usize,
     };
     producer.send(record).map_err(|(error, _)| error::code(&error))
 }
 
-/// Returns the event's timestamp in milliseconds since the Unix epoch. The current time replaces a
-/// commit time in the future.
-///
-/// For a row that was read from its table, the creation time stands in for the commit time. It is
-/// hours ahead if the column holds local time east of UTC, and Kafka 4 rejects such a record by
-/// default. The time is replaced here, and not when the event is read or routed. That also covers
-/// the events that are already parked, and keeps the value and headers of a redelivered event the
-/// same.
-fn timestamp_millis(event: &RoutedEvent) -> Option<i64> {
-    /// How far ahead a commit time may be, so that ordinary clock skew does not give a duplicate
-    /// another timestamp.
-    const MAX_CLOCK_SKEW_MICROS: i64 = 60_000_000;
-
-    let mut micros = event.timestamp_micros?;
-    if micros == event.transaction.commit_time_micros {
-        let now_micros = Timestamp::now().as_micros();
-        if micros.saturating_sub(now_micros) > MAX_CLOCK_SKEW_MICROS {
-            micros = now_micros;
-        }
-    }
-    Some(micros.div_euclid(1000))
-}
-
 /// Returns the size in bytes of a batch that holds only this event.
-fn size(event: &RoutedEvent) -> usize {
+fn size(event: &RoutedEvent, time: &RecordTime) -> usize {
     let length = |bytes: Option<&Bytes>| bytes.map(Bytes::len);
-    let headers = event.headers.iter().map(|(name, value)| (name.len(), length(value)));
+    let own_headers = event.headers.iter().map(|(name, value)| (name.len(), length(value)));
+    let time_header = time.header().map(|(name, value)| (name.len(), Some(value.len())));
+    let headers = own_headers.chain(time_header);
     size::batch_of_one(length(event.key.as_ref()), length(event.value.as_ref()), headers)
 }
 
-fn headers(event: &RoutedEvent) -> Option<OwnedHeaders> {
-    let count = event.headers.values.len();
+fn headers(event: &RoutedEvent, time: &RecordTime) -> Option<OwnedHeaders> {
+    let time_header = time.header();
+    let count = event.headers.values.len() + usize::from(time_header.is_some());
     if count == 0 {
         return None;
     }
@@ -545,5 +537,13 @@ fn headers(event: &RoutedEvent) -> Option<OwnedHeaders> {
     for (key, value) in event.headers.iter() {
         headers = headers.insert(Header { key, value: value.map(|value| &**value) });
     }
+    if let Some((key, value)) = time_header {
+        headers = headers.insert(Header { key, value: Some(value) });
+    }
     Some(headers)
+}
+
+/// Returns the current time in the unit of a record's timestamp.
+fn now_ms() -> i64 {
+    Timestamp::now().as_micros().div_euclid(1000)
 }

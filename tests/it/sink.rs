@@ -5,6 +5,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `kafka_pool` | Tests that resizing the pool of Kafka producers neither loses nor reorders events |
+//! | `kafka_retention` | Tests that Kafka does not expire an old event on arrival |
 //! | `mixed` | Tests one relay with both a Kafka sink and a RabbitMQ sink |
 //! | `auto_creation` | Tests the creation of missing topics, exchanges and queues |
 //! | `subscribers` | Tests RabbitMQ queues that are deleted, unbound or full, beside healthy ones |
@@ -43,6 +44,7 @@
 
 pub(crate) mod kafka_sink;
 mod kafka_pool;
+mod kafka_retention;
 pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
 pub(crate) mod auto_creation;

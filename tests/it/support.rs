@@ -87,7 +87,7 @@ pub(crate) use quick::QuickTest;
 pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
 pub(crate) use rabbit_message::Message;
 pub(crate) use rabbit_reader::RabbitReader;
-pub(crate) use reader::{Reader, Record, deduplicated_texts};
+pub(crate) use reader::{ORIGINAL_TIMESTAMP_HEADER, Reader, Record, deduplicated_texts};
 pub(crate) use refusal::{Refusal, code_spans};
 pub(crate) use relay::Relay;
 pub(crate) use services::{

@@ -19,6 +19,12 @@ rows:
       (id(2), 'Order', 'ord-1', 'OrderPaid', '{"total": 129.95}', '2026-01-02 03:04:06+02'),
       (id(3), 'Customer', 'c-7', 'CustomerMoved', '{"city": "Ulm"}', '2026-01-02 03:04:07.123456+02')
 polled:
-  - {why: The time of a row that is polled is its `created_at`., ids: [1], ours: {timestamp: 1767315845678}}
-  - {why: The same., ids: [2], ours: {timestamp: 1767315846000}}
-  - {why: The same., ids: [3], ours: {timestamp: 1767315847123}}
+  - why: The time of a polled row is its `created_at`. That is too old for the topic's retention, so it goes into a header.
+    ids: [1]
+    ours: {headers: [[id, 00000000-0000-4000-8000-000000000001], [eventTimestamp, "2026-01-02T01:04:05.678000Z"], [pgoutbox-timestamp, "1767315845678"]]}
+  - why: The same.
+    ids: [2]
+    ours: {headers: [[id, 00000000-0000-4000-8000-000000000002], [eventTimestamp, "2026-01-02T01:04:06.000000Z"], [pgoutbox-timestamp, "1767315846000"]]}
+  - why: The same.
+    ids: [3]
+    ours: {headers: [[id, 00000000-0000-4000-8000-000000000003], [eventTimestamp, "2026-01-02T01:04:07.123456Z"], [pgoutbox-timestamp, "1767315847123"]]}

@@ -88,7 +88,7 @@ pub(super) struct ComparedEvent {
     /// are duplicates.
     pub(super) first_offset: i64,
     pub(super) last_offset: i64,
-    /// The Kafka timestamp of the first record.
+    /// The original timestamp of the first record, even if it was sent with a later one.
     pub(super) record_time_ms: i64,
     /// The key under which the event's receipt is stored, if it has one.
     pub(super) receipt: ReceiptKey,

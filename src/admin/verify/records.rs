@@ -121,9 +121,11 @@ impl Comparison<'_> {
 
         // The partition's oldest timestamp shows up to which time Kafka's retention may have
         // deleted records. A resent record is ignored for this, because it was appended out
-        // of time order.
+        // of time order. A late record counts with its send time, because the records before it can
+        // be newer than its event.
         if !was_resent && self.has_comparable_timestamps {
-            self.partitions.observe_timestamp(partition_index, timestamp_ms);
+            self.partitions
+                .observe_timestamp(partition_index, record.timestamp.unwrap_or_default());
         }
 
         let identity = identity_in(&topic.name);

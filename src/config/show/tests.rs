@@ -44,7 +44,7 @@ fn the_output_includes_the_defaults() {
         id: ${id}
         eventType: ${event_type}
       refused: park
-      timestamp: commit
+      timestamp: auto
       empty_payload: keep
     on_unmatched: park
     parking:

@@ -328,7 +328,7 @@ fn invalid_message_settings_are_configuration_errors() {
         ("partition: '@xid'", "2:32: `routes[0].partition` must be the name of a column"),
         (
             "timestamp: created_at",
-            "2:32: `routes[0].timestamp` must be `commit`, `broker` or `{column: NAME}`",
+            "2:32: `routes[0].timestamp` must be `auto`, `commit`, `broker` or `{column: NAME}`",
         ),
         (
             "timestamp: {column: x, unit: h}",

@@ -13,6 +13,7 @@ use rdkafka::metadata::{Metadata, MetadataPartition, MetadataTopic};
 use tokio::runtime::Handle;
 
 use super::error;
+use super::replication::ClusterDefaults;
 use super::settings::TopicSettings;
 use crate::primitives::failure::Failure;
 
@@ -104,9 +105,9 @@ pub(super) struct Admin {
     /// The names of the cluster's topics, cached for explaining why a topic cannot be created:
     /// Kafka rejects a name that differs from an existing one only in `.` and `_`.
     pub(super) topic_names: OnceLock<Vec<String>>,
-    /// One broker's settings, cached for choosing the settings of the topics that this client
+    /// The cluster's defaults, cached for choosing the settings of the topics that this client
     /// creates.
-    pub(super) broker_defaults: OnceLock<TopicSettings>,
+    cluster_defaults: OnceLock<ClusterDefaults>,
 }
 
 impl Admin {
@@ -119,7 +120,7 @@ impl Admin {
             client: AdminClient::from_config_and_context(properties, QuietContext)?,
             runtime,
             topic_names: OnceLock::new(),
-            broker_defaults: OnceLock::new(),
+            cluster_defaults: OnceLock::new(),
         })
     }
 
@@ -127,6 +128,15 @@ impl Admin {
     /// a topic.
     pub(super) fn metadata(&self) -> Result<Metadata, KafkaError> {
         self.client.inner().fetch_metadata(None, ADMIN_TIMEOUT)
+    }
+
+    /// Returns the cluster's defaults for new topics, which this client reads only once.
+    pub(super) fn cluster_defaults(&self) -> Result<&ClusterDefaults, KafkaError> {
+        if let Some(cached) = self.cluster_defaults.get() {
+            return Ok(cached);
+        }
+        let defaults = ClusterDefaults::read(self, &self.metadata()?);
+        Ok(self.cluster_defaults.get_or_init(|| defaults))
     }
 
     /// Whether a broker answers a metadata request, and its answer lists at least one broker.

@@ -7,6 +7,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::failures::FailedDelivery;
 use super::pipelining::RecordSummary;
+use super::retention::RecordTime;
 use crate::routing::RoutedEvent;
 use crate::sink::Lane;
 
@@ -18,6 +19,7 @@ pub(super) struct BufferedRecord {
     /// The event is boxed to keep the entries small, because a partition's queue retains its
     /// capacity after it is drained.
     pub(super) event: Box<RoutedEvent>,
+    pub(super) time: RecordTime,
 }
 
 impl BufferedRecord {

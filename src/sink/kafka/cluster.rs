@@ -22,6 +22,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 use super::admin::{Admin, Lookup, look_up_topic};
+use super::replication::ClusterDefaults;
 use super::settings::TopicSettings;
 use super::token::{self, Token};
 use super::{error, properties};
@@ -61,12 +62,22 @@ pub struct Cluster {
     /// Whether a broker reports that `auto.create.topics.enable` is true. This is checked only if
     /// a topic is missing.
     pub auto_creates_topics: bool,
-    /// The sink's `create_topics` setting, with which the relay itself would create the missing
-    /// topics.
-    pub create_topics: Option<CreateTopics>,
+    /// How the relay itself would create missing topics, if the sink has `create_topics`.
+    pub creation: Option<TopicCreation>,
     /// Whether the cluster is a Kafka-compatible service without `DescribeConfigs`. The topics'
     /// settings are then unreadable, and granting a permission would not help.
     pub lacks_describe_configs: bool,
+}
+
+/// How the relay would create a topic in this cluster.
+#[derive(Clone, Debug, Default)]
+pub struct TopicCreation {
+    /// The sink's `create_topics` setting.
+    pub options: CreateTopics,
+    /// The replication factor, which is `None` if it is not known before a topic is created.
+    pub replicas: Option<i32>,
+    /// How many brokers the cluster has, including those that are known to be down.
+    pub known_brokers: usize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -125,9 +136,8 @@ pub async fn describe_cluster(
         if let Some(token) = &token {
             token.apply_to(admin.client.inner());
         }
-        let cluster = describe_topics(&admin, &error_context, topics)
-            .map_err(|error| no_response(&error_context, &error))?;
-        Ok(Cluster { create_topics, ..cluster })
+        describe_topics(&admin, &error_context, topics, create_topics)
+            .map_err(|error| no_response(&error_context, &error))
     })
     .await
 }
@@ -160,6 +170,7 @@ fn describe_topics(
     admin: &Admin,
     error_context: &ErrorContext,
     topics: Vec<String>,
+    create_topics: Option<CreateTopics>,
 ) -> Result<Cluster, KafkaError> {
     let metadata = admin.metadata()?;
     let mut cluster = Cluster {
@@ -198,6 +209,15 @@ fn describe_topics(
     }
 
     cluster.auto_creates_topics = !cluster.missing.is_empty() && admin.creates_topics(&metadata);
+    if let Some(options) = create_topics {
+        let defaults = ClusterDefaults::read(admin, &metadata);
+        let replicas = match cluster.missing.first() {
+            Some(topic) => admin.replication_factor(topic, &options, &defaults).ok(),
+            None => defaults.certain_factor(&options),
+        };
+        let known_brokers = defaults.known_brokers;
+        cluster.creation = Some(TopicCreation { options, replicas, known_brokers });
+    }
     match read_settings(admin, &mut cluster.topics) {
         Ok(()) => {}
         Err(KafkaError::AdminOp(Code::UnsupportedFeature)) => cluster.lacks_describe_configs = true,

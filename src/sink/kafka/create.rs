@@ -16,8 +16,8 @@ use super::shared::Shared;
 use crate::config::CreateTopics;
 use crate::primitives::failure::Failure;
 
-/// As a partition count or replication factor, this selects the broker's default.
-const BROKER_DEFAULT: i32 = -1;
+/// As a partition count, this selects the cluster's default.
+const DEFAULT_PARTITIONS: i32 = -1;
 
 impl Shared {
     /// Creates `topic` if the lookup result `found` says that it is missing. Any other result is
@@ -111,33 +111,38 @@ impl Admin {
         validate_only: bool,
     ) -> Result<bool, Failure> {
         let error_context = &shared.error_context;
-        let settings = pairs(&options.config);
-        let broker = self.broker_defaults.get_or_init(|| {
-            self.metadata().map(|metadata| self.broker_settings(&metadata)).unwrap_or_default()
-        });
-        // Add settings where the broker's defaults are too low.
-        let added = safe_settings::additions(options, broker, shared.max_event_size);
+        let defaults = self.cluster_defaults();
+        let defaults = defaults.map_err(|error| not_created_yet(topic, error::code(&error)))?;
+        let creation_failed =
+            |code| error_context.creation_failed(topic, code, defaults.known_brokers);
+        let replicas =
+            self.replication_factor(topic, options, defaults).map_err(creation_failed)?;
+        let send = |settings: &[(&str, &str)], validate_only: bool| {
+            self.send_create_request(topic, options, replicas, settings, validate_only)
+        };
+        let validate_alone =
+            |setting: &(&str, &str)| send(&[*setting], /* validate_only */ true);
 
-        let all_settings = [settings.clone(), pairs(&added)].concat();
-        let mut answer = self.send_create_request(topic, options, &all_settings, validate_only);
+        let settings = pairs(&options.config);
+        // Add settings where the broker's defaults are too low.
+        let broker_settings = &defaults.broker_settings;
+        let additions =
+            safe_settings::additions(options, replicas, broker_settings, shared.max_event_size);
+        let mut added = pairs(&additions);
+
+        let mut answer = send(&[settings.as_slice(), &added].concat(), validate_only);
         // Managed services cap or forbid some settings. The relay's additions must not make the
-        // creation fail, so a rejected request is repeated without them.
-        let is_rejected = matches!(
-            answer,
-            Err(Code::InvalidConfig | Code::InvalidRequest | Code::PolicyViolation)
-        );
-        if is_rejected && !added.is_empty() {
-            tracing::debug!(
-                topic,
-                "the brokers refused the topic; retrying with only the configured settings"
-            );
-            answer = self.send_create_request(topic, options, &settings, validate_only);
+        // creation fail, so a rejected request is repeated with only the acceptable ones.
+        if is_rejection(answer) && !added.is_empty() {
+            tracing::debug!(topic, "the brokers refused the topic; retrying with fewer settings");
+            added.retain(|setting| !is_rejection(validate_alone(setting)));
+            answer = send(&[settings.as_slice(), &added].concat(), validate_only);
         }
 
         match answer {
             Ok(()) => {
                 if !validate_only {
-                    tracing::info!(topic, "created the topic");
+                    tracing::info!(topic, replicas, "created the topic");
                 }
                 Ok(true)
             }
@@ -145,38 +150,26 @@ impl Admin {
             // The client does not expose the broker's explanation, so each setting is validated
             // alone to find the bad one.
             Err(Code::InvalidConfig) => {
-                let is_rejected = |setting: &&(&str, &str)| {
-                    self.send_create_request(
-                        topic,
-                        options,
-                        &[**setting],
-                        /* validate_only */ true,
-                    ) == Err(Code::InvalidConfig)
-                };
-                let rejected = settings.iter().find(is_rejected);
+                let rejected =
+                    settings.iter().find(|it| validate_alone(it) == Err(Code::InvalidConfig));
                 Err(error_context.invalid_setting(topic, rejected))
             }
-            Err(code) => {
-                // The fix may suggest this number as the replication factor. If it is unknown, 1
-                // works on every cluster.
-                let count_brokers =
-                    || self.metadata().map_or(1, |metadata| metadata.brokers().len());
-                Err(error_context.creation_failed(topic, code, count_brokers))
-            }
+            Err(code) => Err(creation_failed(code)),
         }
     }
 
-    fn send_create_request(
+    /// Sends one `CreateTopics` request. Of the `options`, it uses only the partition count.
+    pub(super) fn send_create_request(
         &self,
         topic: &str,
         options: &CreateTopics,
+        replicas: i32,
         settings: &[(&str, &str)],
         validate_only: bool,
     ) -> Result<(), Code> {
-        let replication =
-            TopicReplication::Fixed(options.replication_factor.unwrap_or(BROKER_DEFAULT));
+        let replication = TopicReplication::Fixed(replicas);
         let mut new_topic =
-            NewTopic::new(topic, options.partitions.unwrap_or(BROKER_DEFAULT), replication);
+            NewTopic::new(topic, options.partitions.unwrap_or(DEFAULT_PARTITIONS), replication);
         for (name, value) in settings {
             new_topic = new_topic.set(name, value);
         }
@@ -198,27 +191,33 @@ fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
     settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
+/// Whether the brokers have rejected a topic's settings.
+fn is_rejection(answer: Result<(), Code>) -> bool {
+    matches!(answer, Err(Code::InvalidConfig | Code::InvalidRequest | Code::PolicyViolation))
+}
+
+fn not_created_yet(topic: &str, code: Code) -> Failure {
+    Failure::transient(format!("cannot create topic `{topic}` yet: {code}")).code(error::name(code))
+}
+
 impl ErrorContext {
-    /// Explains why the brokers did not create a topic. `count_brokers` is called only if the fix
-    /// needs their number.
-    fn creation_failed(
-        &self,
-        topic: &str,
-        code: Code,
-        count_brokers: impl FnOnce() -> usize,
-    ) -> Failure {
+    /// Explains why a cluster with this many `known_brokers` did not create a topic.
+    fn creation_failed(&self, topic: &str, code: Code, known_brokers: usize) -> Failure {
         let (why, fix) = match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
                 ("not authorized", self.delivery_access_fix(topic))
             }
             Code::InvalidReplicationFactor => (
                 "the replication factor exceeds the number of brokers",
-                format!("set `replication_factor: {}` under `create_topics`", count_brokers()),
+                format!(
+                    "start the brokers that are down, or if there are none, set \
+                     `replication_factor: {known_brokers}` under `create_topics`"
+                ),
             ),
             // Up to Kafka 2.3, a request cannot select the broker's defaults.
             Code::UnsupportedFeature | Code::UnsupportedVersion | Code::InvalidPartitions => (
-                "the broker requires an explicit partition count and replication factor",
-                "set `partitions` and `replication_factor` under `create_topics`".to_owned(),
+                "the broker requires an explicit partition count",
+                "set `partitions` under `create_topics`".to_owned(),
             ),
             Code::InvalidTopic => (
                 "the broker rejected its name",
@@ -229,10 +228,7 @@ impl ErrorContext {
                 "it violates the broker's `create.topic.policy.class.name`",
                 "change `create_topics` to comply with that policy".to_owned(),
             ),
-            _ => {
-                let message = format!("cannot create topic `{topic}` yet: {code}");
-                return Failure::transient(message).code(error::name(code));
-            }
+            _ => return not_created_yet(topic, code),
         };
         let message = format!("topic `{topic}` does not exist and cannot be created: {why}");
         Failure::fixable(message).fix(fix).code(error::name(code))

@@ -1,5 +1,6 @@
 //! Reads the cluster's producer expiry, `producer.id.expiration.ms`, for
-//! [`pipelining`](super::pipelining).
+//! [`pipelining`](super::pipelining). It also rereads each topic's [retention](super::retention),
+//! which routine lookups leave out.
 //!
 //! Every broker is asked, and the shortest expiry counts, including one that the user has stated in
 //! the setting `producer_expiry`. Nothing is assumed about a broker that denies the request or does
@@ -12,23 +13,29 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
+use rdkafka::admin::ResourceSpecifier;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use tokio::time::Instant;
 
+use super::admin::Admin;
 use super::pipelining::ProducerExpiry;
 use super::properties;
 use super::settings::{TopicSettings, number};
 use super::shared::Shared;
+use super::topic::Topics;
 use crate::primitives::backoff::BackoffPolicy;
+use crate::primitives::sabotage;
 
 /// How often to check whether the sink still exists, and is connected to the cluster.
 const SINK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often to read the producer expiry, so that a lowered one or a new ACL needs no restart.
+/// How often to read the settings, so that a lowered value or a new ACL needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const RETRY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
 /// A warning is logged if the expiry is still unknown after this many consecutive failures.
 const RETRIES_BEFORE_WARNING: u32 = 4;
+/// The most topics whose settings one request asks for, which bounds the size of the response.
+const MAX_TOPICS_PER_REQUEST: usize = 200;
 
 /// One broker's response to `DescribeConfigs`. Despite its name, [`TopicSettings`] also holds a
 /// broker's settings.
@@ -86,14 +93,17 @@ impl ExpiryReader {
         self.sink.upgrade().is_some_and(|shared| shared.mailbox.is_connected())
     }
 
-    /// Requests the expiry from every broker. Returns `None` if the brokers cannot be listed, or
-    /// the sink is gone.
+    /// Updates the topics' retention, and requests the expiry from every broker. Returns `None` if
+    /// the brokers cannot be listed, or the sink is gone.
     fn read(&self) -> Option<ExpiryReading> {
         let admin = self.sink.upgrade()?.create_admin_client().ok()?;
         let metadata = admin.metadata().ok()?;
         if metadata.brokers().is_empty() {
             return None;
         }
+
+        let topics = self.sink.upgrade()?.topics();
+        update_retention(&admin, &topics);
 
         let shared = self.sink.upgrade()?;
         // Redpanda is recognized by the cluster's ID, which the metadata has just supplied.
@@ -130,7 +140,8 @@ impl ExpiryReader {
             return self.next_backoff();
         }
         self.retries = 0;
-        READ_INTERVAL
+        // `max_wait` lets tests shorten the interval, and is otherwise unlimited.
+        READ_INTERVAL.min(sabotage::max_wait())
     }
 
     /// Counts a failure to list the brokers, and warns if that persists. Returns the delay before
@@ -183,6 +194,25 @@ impl ExpiryReading {
             shortest = shortest.merge(expiry);
         }
         Self { shortest, is_complete }
+    }
+}
+
+/// Rereads the retention of every topic that a lookup has found. That includes the retired topics,
+/// so that their next events need not wait for the settings.
+fn update_retention(admin: &Admin, topics: &Topics) {
+    let found = topics.list.iter().filter(|topic| !topic.lock().partition_counters.is_empty());
+    for topics in Vec::from_iter(found).chunks(MAX_TOPICS_PER_REQUEST) {
+        let resources = topics.iter().map(|topic| ResourceSpecifier::Topic(&topic.name));
+        let all_settings = match admin.settings(&Vec::from_iter(resources)) {
+            Ok(all_settings) => all_settings,
+            Err(error) => {
+                tracing::debug!(%error, "cannot read the topics' configuration");
+                return;
+            }
+        };
+        for (topic, settings) in topics.iter().zip(all_settings) {
+            topic.lock().retention.update(&settings);
+        }
     }
 }
 

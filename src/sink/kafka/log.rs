@@ -28,7 +28,7 @@ use super::admin::QuietContext;
 use super::cluster::{ErrorContext, run_blocking};
 use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
-use super::{error, partition, properties};
+use super::{ORIGINAL_TIMESTAMP_HEADER, error, partition, properties};
 use crate::config::KafkaConfig;
 use crate::primitives::failure::Failure;
 
@@ -76,8 +76,11 @@ pub struct PartitionSpan {
 pub struct TopicRecord {
     pub partition: u32,
     pub offset: i64,
-    /// The record's timestamp, in milliseconds since the Unix epoch.
+    /// The event's time, in milliseconds since the Unix epoch. This is the record's timestamp,
+    /// unless the relay has replaced that and kept it in [`ORIGINAL_TIMESTAMP_HEADER`].
     pub time: Option<i64>,
+    /// The record's own timestamp, from which Kafka counts its retention.
+    pub timestamp: Option<i64>,
     pub key: Option<Vec<u8>>,
     /// The event's ID, from the first of [`WantedHeaders::ids`] that the record has.
     pub id: Option<Vec<u8>>,
@@ -331,12 +334,23 @@ impl TopicRecord {
         Self {
             partition: message.partition().cast_unsigned(),
             offset: message.offset(),
-            time: message.timestamp().to_millis(),
+            time: original_timestamp(message).or_else(|| message.timestamp().to_millis()),
+            timestamp: message.timestamp().to_millis(),
             key: message.key().map(<[u8]>::to_vec),
             id: wanted.ids.iter().find_map(|name| header(name)).map(<[u8]>::to_vec),
             extra_headers: wanted.extra.iter().map(text).collect(),
         }
     }
+}
+
+/// Returns the time in the record's [`ORIGINAL_TIMESTAMP_HEADER`], if it has a valid one. The relay
+/// adds that header after the route's own, so the last one of that name counts.
+fn original_timestamp(message: &BorrowedMessage<'_>) -> Option<i64> {
+    let headers = message.headers()?.iter();
+    let value = headers.filter(|header| header.key == ORIGINAL_TIMESTAMP_HEADER).last()?.value?;
+    let millis: i64 = str::from_utf8(value).ok()?.parse().ok()?;
+    // Callers convert the time to microseconds.
+    millis.checked_mul(1000).is_some().then_some(millis)
 }
 
 /// Returns for each span the offset of its first record at or after `time_ms`, or its end if it has

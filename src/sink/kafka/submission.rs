@@ -20,9 +20,9 @@ use super::buffered::BufferedRecord;
 use super::pipelining::{BatchLimit, RecordSummary};
 use super::producer::Producer;
 use super::producers::Producers;
+use super::retention::RecordTime;
 use super::shared::Shared;
-use super::{partition, send, timestamp_millis};
-use crate::primitives::timestamp::Timestamp;
+use super::{now_ms, partition, send};
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, Lane};
 
@@ -33,6 +33,7 @@ pub(super) struct RecordToSend<'a> {
     /// The index in the pool of the producer that serves the event's partition.
     pub(super) producer_index: usize,
     pub(super) event: &'a RoutedEvent,
+    pub(super) time: RecordTime,
     /// The bytes of a batch that holds only this event.
     pub(super) size: usize,
 }
@@ -40,19 +41,18 @@ pub(super) struct RecordToSend<'a> {
 impl Producers {
     /// Sends the event, or buffers it for its partition's next batch. Either way, it is later
     /// acknowledged or fails.
-    pub(super) fn submit(&self, record: &RecordToSend<'_>) -> Result<(), Code> {
-        let RecordToSend { id, lane, topic, producer_index, event, size } = *record;
+    pub(super) fn submit(&self, record: &RecordToSend<'_>, now_ms: i64) -> Result<(), Code> {
+        let RecordToSend { id, lane, topic, producer_index, event, time, size } = *record;
         let producer = self.iter().nth(producer_index).ok_or(Code::State)?;
-        let now_ms = now_ms();
         // An event without a timestamp of its own gets the current time from librdkafka.
-        let timestamp_ms = timestamp_millis(event).unwrap_or(now_ms);
+        let timestamp_ms = time.timestamp_ms.unwrap_or(now_ms);
         let summary = RecordSummary { id, timestamp_ms, size };
 
         // The lock covers the send, so that the delivery report cannot precede `on_sent`.
         let mut pipelines = self.deliveries.pipelines.lock();
         if pipelines.may_send(lane, now_ms) {
             let (_, partition) = partition::topic_and_partition(lane);
-            send(producer, id, event, topic, partition)?;
+            send(producer, id, event, &time, topic, partition)?;
             pipelines.on_sent(lane, summary, now_ms);
             return Ok(());
         }
@@ -67,7 +67,7 @@ impl Producers {
         pipelines.buffer(
             lane,
             summary,
-            BufferedRecord { topic: Arc::clone(topic), producer_index, event },
+            BufferedRecord { topic: Arc::clone(topic), producer_index, event, time },
         );
         Ok(())
     }
@@ -121,7 +121,8 @@ impl Producers {
             if self.deliveries.has_failed() {
                 return false;
             }
-            match send(producer, record.id, &buffered.event, &buffered.topic, partition) {
+            let BufferedRecord { topic, event, time, .. } = buffered;
+            match send(producer, record.id, event, time, topic, partition) {
                 Ok(()) => true,
                 Err(Code::QueueFull) => false,
                 // Returning `true` removes the event from the buffer. It is then treated like
@@ -190,8 +191,4 @@ impl Drop for PausedPartitions<'_> {
             rd_kafka_flush(client, 0);
         }
     }
-}
-
-fn now_ms() -> i64 {
-    Timestamp::now().as_micros().div_euclid(1000)
 }

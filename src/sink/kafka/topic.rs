@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::history::TopicHistory;
 use super::partition;
+use super::retention::Retention;
 use super::size::{self, SizeLimit};
 use super::time::TimestampLimit;
 use super::tracker::{PartitionCounters, TopicAvailability, TopicTracker};
@@ -39,6 +40,7 @@ pub(super) struct TopicState {
     /// The range of record timestamps that the topic accepts. It is `None` until a broker has
     /// rejected a record's timestamp.
     pub(super) timestamp_limit: Option<TimestampLimit>,
+    pub(super) retention: Retention,
     /// The partitions that accept no events although the topic is open, each with the time of its
     /// suspension.
     pub(super) suspended_partitions: BTreeMap<u32, Instant>,
@@ -69,6 +71,7 @@ impl TopicState {
             announcement_number: None,
             size_limit: SizeLimit::default(),
             timestamp_limit: None,
+            retention: Retention::default(),
             suspended_partitions: BTreeMap::new(),
             tracker: TopicTracker::new(now),
             usage: TopicUsage::Used,

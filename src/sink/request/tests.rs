@@ -390,6 +390,7 @@ fn event(number: u64) -> RoutedEvent {
         value: Some(Bytes::from_static(b"{}")),
         content: ContentKind::Json,
         timestamp_micros: None,
+        has_default_timestamp: false,
         partition: None,
         headers: Headers { names: ["id".into()].into(), values: Default::default() },
         event: OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values([Value::Null]) },

@@ -56,6 +56,7 @@ pub(crate) fn event(payload_type: u32, payload: Option<&'static [u8]>) -> Routed
         value: payload.map(Bytes::from_static),
         content: if payload_type == BYTEA { ContentKind::Binary } else { ContentKind::Json },
         timestamp_micros: Some(1_767_323_045_000_006),
+        has_default_timestamp: false,
         partition: None,
         headers: Headers {
             names: ["id".into(), "eventType".into()].into(),

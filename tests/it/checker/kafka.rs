@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use uuid::Uuid;
 
 use super::{Content, Delivery, Event, ExpectedMessage, History, Report, judge};
-use crate::support::{Reader, Record, Topics};
+use crate::support::{ORIGINAL_TIMESTAMP_HEADER, Reader, Record, Topics};
 
 /// Converts records to deliveries, sorted by topic, partition and offset.
 pub(crate) fn deliveries_from_records(records: &[Record]) -> Vec<Delivery> {
@@ -57,15 +57,20 @@ fn event_id(record: &Record) -> Option<Uuid> {
     Uuid::parse_str(record.header("id")?).ok()
 }
 
+/// Converts a record for the judge. A record that was sent late gets its original timestamp back
+/// from the header, so that its duplicates must still agree on that time.
 fn delivery(record: &Record) -> Delivery {
+    let mut headers = record.headers.clone();
+    headers.retain(|(name, _)| name != ORIGINAL_TIMESTAMP_HEADER);
+    let timestamp = record.timestamp.map(|sent| record.original_timestamp().unwrap_or(sent));
     Delivery {
         id: event_id(record),
         lane: (record.topic.clone(), record.partition),
         content: Content {
             key: record.key.clone(),
             value: record.value.clone(),
-            headers: record.headers.clone(),
-            timestamp: record.timestamp,
+            headers,
+            timestamp,
         },
     }
 }

@@ -11,13 +11,15 @@ use serde_json::json;
 
 use crate::admin::setup::check;
 use crate::support::{
-    Database, PrivateKafka, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Server, Settings,
-    Topics, kafka_brokers, wait_until,
+    Database, KafkaOptions, PrivateKafka, Rabbit, RabbitReader, RabbitVersion, Reader, Relay,
+    Server, Settings, Topics, kafka_brokers, wait_until,
 };
 
 on_postgres!(
     missing_topics_are_created_before_their_first_event,
     a_missing_create_permission_halts_the_relay_until_it_is_granted,
+    a_topic_gets_three_replicas_even_while_only_one_broker_is_running,
+    a_topic_gets_one_replica_on_a_single_broker_with_kafkas_defaults,
 );
 on_rabbitmq!(missing_exchanges_and_queues_are_created_before_their_first_event);
 
@@ -40,7 +42,7 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
     Relay::init(&settings, &database.admin_url());
 
     // `check` announces the topic, but must not create it.
-    let announcement = "`run` creates it with 2 partitions, `retention.ms=864000001`";
+    let announcement = "`run` creates it with 2 partitions, 1 replica, `retention.ms=864000001`";
     check(&settings).await.expect_finding_and_get_fix("ok", &[&orders, announcement]);
     assert!(!topics.exists("orders"), "`check` has created the topic");
 
@@ -89,6 +91,56 @@ async fn a_missing_create_permission_halts_the_relay_until_it_is_granted(server:
     allow(&["--operation", "Create"]);
     Reader::new(&topics).read_count(1);
     relay.wait_state("streaming").await;
+}
+
+/// Starts brokers with Kafka's own defaults: one replica for a new topic, and three for the offsets
+/// topic.
+async fn start_with_default_replication(broker_count: usize) -> PrivateKafka {
+    let properties = vec![("offsets.topic.replication.factor", "3".to_owned())];
+    let options = KafkaOptions { more_brokers: broker_count - 1, properties, ..Default::default() };
+    PrivateKafka::start(&options).await
+}
+
+/// Sets up a relay that creates the topic `order` with `create_topics: {}`.
+async fn init_with_creation(database: &Database, topics: &Topics) -> Settings {
+    database.create_outbox().await;
+    let settings = Settings::new(database, topics)
+        .with("sinks.events.kafka.create_topics", json!({}))
+        .with("routes", json!([{"topic": topics.name("order")}]));
+    Relay::init(&settings, &database.admin_url());
+    settings
+}
+
+/// The cluster has no topics yet, so its metadata looks like that of a single broker.
+async fn a_topic_gets_three_replicas_even_while_only_one_broker_is_running(server: Server) {
+    let mut kafka = start_with_default_replication(3).await;
+    kafka.kill(1);
+    kafka.kill(2);
+    kafka.wait_ready(1).await;
+    let brokers = kafka.brokers();
+    let topics = Topics::new(brokers.split(',').next().unwrap(), "created");
+    let database = Database::create(server, "created").await;
+    let settings = init_with_creation(&database, &topics).await;
+    let report = check(&settings).await;
+
+    let _relay = Relay::start(&settings);
+    wait_until("the topic", async || topics.exists("order").then_some(())).await;
+    assert_eq!(topics.replicas("order"), 3);
+    assert_eq!(topics.own_setting("order", "min.insync.replicas").await.as_deref(), Some("2"));
+    report.expect_finding_and_get_fix("ok", &["`run` creates it with 3 replicas"]);
+}
+
+async fn a_topic_gets_one_replica_on_a_single_broker_with_kafkas_defaults(server: Server) {
+    let kafka = start_with_default_replication(1).await;
+    let topics = Topics::new(&kafka.brokers(), "created");
+    let database = Database::create(server, "created").await;
+    let settings = init_with_creation(&database, &topics).await;
+    check(&settings).await.expect_finding_and_get_fix("ok", &["`run` creates it with 1 replica"]);
+
+    let _relay = Relay::streaming(&settings).await;
+    database.insert("order", "1", 1).await;
+    Reader::new(&topics).read_count(1);
+    assert_eq!(topics.replicas("order"), 1);
 }
 
 async fn missing_exchanges_and_queues_are_created_before_their_first_event(version: RabbitVersion) {

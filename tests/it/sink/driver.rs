@@ -6,7 +6,7 @@
 //! delivered, and as *returned* if the attempt failed but a retry may succeed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,9 +18,15 @@ use pgoutbox::internals::routing::{
     ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
 };
 use pgoutbox::internals::sink::{DeliveryId, Mailbox, Outcome, Pace, Sink, SinkClient, SinkUpdate};
+use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::support::with_stall_timeout;
+
+/// The Unix time of every [`routed_event`]. It is two days ago, which is too old for the Kafka
+/// sink's pipelining, but within a topic's default retention.
+pub(crate) static EVENT_TIME_SECONDS: LazyLock<i64> =
+    LazyLock::new(|| Timestamp::now().as_micros() / 1_000_000 - 2 * 24 * 3600);
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -327,7 +333,8 @@ pub(crate) fn routed_event(
         key: None,
         value: Some(body.into()),
         content: ContentKind::Text,
-        timestamp_micros: Some(1_700_000_000_000_000),
+        timestamp_micros: Some(*EVENT_TIME_SECONDS * 1_000_000),
+        has_default_timestamp: false,
         partition: None,
         headers: Headers {
             names: Arc::new([Box::from("id")]),

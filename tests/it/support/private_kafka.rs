@@ -455,8 +455,6 @@ fn server_properties(
         ("controller.listener.names", "CONTROLLER".to_owned()),
         ("inter.broker.listener.name", "PLAIN".to_owned()),
         ("auto.create.topics.enable", "false".to_owned()),
-        // Tests produce records with old timestamps, which retention must not delete.
-        ("log.retention.ms", "-1".to_owned()),
         // The broker allocates this buffer, here 4 MiB, as one array at its start. The default of
         // 128 MiB does not always fit into the old generation of the heap (171 MiB), and
         // the broker exits with `OutOfMemoryError`.

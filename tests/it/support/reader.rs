@@ -19,6 +19,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check for new partitions. Each check fetches the metadata of all tests' topics.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The header that has a record's original timestamp, if the relay has replaced it with the send
+/// time.
+pub(crate) const ORIGINAL_TIMESTAMP_HEADER: &str = "pgoutbox-timestamp";
+
 /// One consumed record. A null key, value or header value is `None`, which distinguishes it from an
 /// empty one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +42,11 @@ impl Record {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().find(|(header, _)| header == name)?;
         std::str::from_utf8(value.as_deref()?).ok()
+    }
+
+    /// The time in [`ORIGINAL_TIMESTAMP_HEADER`], if the record has that header.
+    pub(crate) fn original_timestamp(&self) -> Option<i64> {
+        self.header(ORIGINAL_TIMESTAMP_HEADER).map(|text| text.parse().unwrap())
     }
 
     pub(crate) fn text(&self) -> &str {

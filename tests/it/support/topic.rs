@@ -171,6 +171,23 @@ impl Topics {
         topic.map_or(0, |topic| topic.partitions().len())
     }
 
+    /// Returns the number of replicas of a topic's first partition, or 0 if it does not exist.
+    pub(crate) fn replicas(&self, suffix: &str) -> usize {
+        let name = self.name(suffix);
+        let metadata = self.admin().inner().fetch_metadata(None, REQUEST_TIMEOUT).unwrap();
+        let topic = metadata.topics().iter().find(|topic| topic.name() == name);
+        let partition = topic.and_then(|topic| topic.partitions().first());
+        partition.map_or(0, |partition| partition.replicas().len())
+    }
+
+    /// Returns the value of a topic's setting, unless the topic has the brokers' default.
+    pub(crate) async fn own_setting(&self, suffix: &str, setting: &str) -> Option<String> {
+        let admin = self.admin();
+        let name = self.name(suffix);
+        let settings = async || config_overrides(&admin, &name).await;
+        super::wait_until("the topic's settings", settings).await.remove(setting)
+    }
+
     /// Deletes a topic, and waits until the broker reports it as unknown.
     pub(crate) async fn delete(&self, suffix: &str) {
         let name = self.name(suffix);

@@ -1,7 +1,7 @@
 //! Finds the faults of one Kafka topic, for `pgoutbox check`.
 //!
-//! A record's timestamp is its event's commit time, unless the topic uses `LogAppendTime`. Kafka
-//! rejects and deletes records by that timestamp, which matters because events are already old when
+//! A record's timestamp is normally its event's commit time, unless the topic uses `LogAppendTime`.
+//! Kafka can reject records by that timestamp, which matters because events are already old when
 //! they arrive after an outage.
 
 use crate::primitives::unit::show_seconds;
@@ -31,8 +31,7 @@ const TIMESTAMP_RULES: [TimestampRule; 4] = [
     TimestampRule {
         name: "retention.ms",
         min_safe_ms: MAX_EVENT_AGE_MS,
-        consequence: "retention counts from the commit time, so events delivered after a longer outage may be \
-                      deleted before they are consumed",
+        consequence: "if a consumer is down for longer, events are deleted before they are consumed",
         recommended_ms: 604_800_000, // 7 days
     },
     TimestampRule {

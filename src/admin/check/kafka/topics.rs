@@ -5,9 +5,8 @@
 //! brokers' address and the sink's user.
 
 use super::faults::{self, Fix, TopicFault};
-use crate::config::CreateTopics;
 use crate::report::finding::Finding;
-use crate::sink::kafka::cluster::{Cluster, FoundTopic};
+use crate::sink::kafka::cluster::{Cluster, FoundTopic, TopicCreation};
 
 /// How many topics one finding lists by name. Further ones are only counted.
 const MAX_LISTED_TOPICS: usize = 10;
@@ -35,7 +34,8 @@ pub(super) fn check(
         faults.into_iter().map(|(fault, topics)| fault_finding(subject, fault, &topics, cluster));
     let denied =
         cluster.forbidden.iter().map(|name| unauthorized_topic_finding(subject, name, cluster));
-    denied.chain(missing).chain(found).chain(summary(subject, cluster)).collect()
+    let replication = cluster.creation.as_ref().and_then(|it| replication_finding(subject, it));
+    denied.chain(missing).chain(replication).chain(found).chain(summary(subject, cluster)).collect()
 }
 
 /// Reports a fault that all of `topics` have. The fix is written for the first of them.
@@ -69,7 +69,7 @@ fn unauthorized_topic_finding(subject: &str, topic: &str, cluster: &Cluster) -> 
 /// Reports a topic that does not exist. This is not an error, because it may be created with its
 /// first event.
 fn missing_topic_finding(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
-    if let Some(creation) = &cluster.create_topics {
+    if let Some(creation) = &cluster.creation {
         let message = format!(
             "topic `{topic}` does not exist yet: `run` creates it with {}",
             describe_creation(creation)
@@ -87,14 +87,40 @@ fn missing_topic_finding(subject: &str, topic: &str, cluster: &Cluster) -> Findi
         .fix(format!("`{}`", cluster.error_context.create_topic_command(topic)))
 }
 
+/// Warns if the replication factor that the relay has chosen for new topics does not suit the
+/// cluster. This applies even if no topic is missing now, because a later event can need one.
+fn replication_finding(subject: &str, creation: &TopicCreation) -> Option<Finding> {
+    if creation.options.replication_factor.is_some() {
+        return None;
+    }
+    let replicas = usize::try_from(creation.replicas?).ok()?;
+    let brokers = creation.known_brokers;
+    let setting = format!("set `replication_factor: {}` under `create_topics`", brokers.min(3));
+
+    if replicas > brokers {
+        let message = format!(
+            "new topics need {replicas} brokers for their replicas, but the relay knows of only \
+             {brokers}: their events wait if they cannot be created"
+        );
+        let fix = format!("start the brokers that are down, or if there are none, {setting}");
+        return Some(Finding::warning(subject, message).fix(fix));
+    }
+    if replicas == 1 && brokers > 1 {
+        let message = "new topics get one replica, like the brokers' offsets topic: a disk \
+                       failure loses acknowledged events";
+        return Some(Finding::warning(subject, message).fix(setting));
+    }
+    None
+}
+
 /// Describes the settings with which the relay creates a topic, such as "6 partitions, 3 replicas".
-fn describe_creation(creation: &CreateTopics) -> String {
+fn describe_creation(TopicCreation { options, replicas, .. }: &TopicCreation) -> String {
     let count = |count: Option<i32>, one: &str, many: &str| {
         count.map(|count| format!("{count} {}", if count == 1 { one } else { many }))
     };
-    let partitions = count(creation.partitions, "partition", "partitions");
-    let replicas = count(creation.replication_factor, "replica", "replicas");
-    let settings = creation.config.iter().map(|(name, value)| format!("`{name}={value}`"));
+    let partitions = count(options.partitions, "partition", "partitions");
+    let replicas = count(*replicas, "replica", "replicas");
+    let settings = options.config.iter().map(|(name, value)| format!("`{name}={value}`"));
     let parts: Vec<String> = partitions.into_iter().chain(replicas).chain(settings).collect();
     if parts.is_empty() {
         "the default partitions and replicas".to_owned()

@@ -14,6 +14,7 @@ use crate::outbox::Transaction;
 use crate::primitives::lsn::Lsn;
 use crate::routing::RoutedEvent;
 use crate::schema::RecordPart;
+use crate::sink::kafka::ORIGINAL_TIMESTAMP_HEADER;
 use crate::sink::kafka::log::{TopicLogs, WholeRecord};
 
 /// The length of the version and the trace ID at the start of a W3C `traceparent` header. The span
@@ -54,13 +55,15 @@ impl<'p> RecordPair<'p, '_> {
         let route = Some(self.route_index);
         let mut outcome = Outcome { is_compared: true, has_row, route, ..Outcome::default() };
 
-        // Debezium's context headers only describe its connector, so they are not compared.
+        // Debezium's context headers only describe its connector, so they are not compared. Nor
+        // is the header that a relay adds to a late record, because it stands for the timestamp.
         let their_names = self.theirs.headers.iter().map(|(name, _)| name.as_str());
         let names: BTreeSet<&'p str> =
             their_names.chain(self.ours.headers.iter().map(|(name, _)| name)).collect();
         let headers = names
             .into_iter()
             .filter(|name| !name.starts_with(DEBEZIUM_CONTEXT_PREFIX))
+            .filter(|name| *name != ORIGINAL_TIMESTAMP_HEADER)
             .map(Part::Header);
 
         // Route the row again as part of an arbitrary other transaction, to see which parts depend

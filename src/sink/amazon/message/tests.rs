@@ -50,6 +50,7 @@ fn event(value: &[u8], headers: &[(&str, &str)]) -> RoutedEvent {
         value: Some(Bytes::copy_from_slice(value)),
         content: ContentKind::Text,
         timestamp_micros: None,
+        has_default_timestamp: false,
         partition: None,
         headers: Headers { names, values: (0..=u8::MAX).zip(values).collect() },
         event: OutboxEvent {

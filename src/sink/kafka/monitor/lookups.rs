@@ -135,9 +135,9 @@ impl TopicMonitor {
         self.block(Some(topic.name), failure, until);
     }
 
-    /// Records the leaders, partition count and size limit of an existing topic. Then opens it if
-    /// the producers can serve it, or, if it is open already, checks its suspended and stalled
-    /// partitions.
+    /// Records the leaders, retention, partition count and size limit of an existing topic. Then
+    /// opens it if the producers can serve it, or, if it is open already, checks its suspended
+    /// and stalled partitions.
     fn on_found(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -148,6 +148,7 @@ impl TopicMonitor {
     ) {
         let leaders = partitions.iter().map(|it| (it.partition as usize, it.leader));
         topic.state.tracker.leaders = leaders.collect();
+        topic.state.retention.update(&answer.settings);
         let is_count_usable = self.learn_partition_count(topic, partitions.len(), client);
         if !is_count_usable {
             return;

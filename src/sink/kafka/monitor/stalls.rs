@@ -49,7 +49,8 @@ impl TopicMonitor {
     }
 
     /// Samples one topic for [`Self::on_observed`], and records which of its leaders have
-    /// acknowledged events.
+    /// acknowledged events. Requests new producers if its records have waited too long for its
+    /// retention.
     pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
         topic.tracker.observe(&topic.partition_counters, now, |wait| {
             // This runs for each partition that has had an acknowledgement since the previous
@@ -57,6 +58,13 @@ impl TopicMonitor {
             // wait for that leader can normally be.
             self.health.on_served(wait.leader, wait.age, now);
         });
+
+        // A record keeps its timestamp while it waits in a producer, so it could expire on arrival
+        // after a long outage. A replacement makes the relay send it again, with a new timestamp.
+        let max_wait = topic.retention.max_wait().max(PROGRESS_TIMEOUT);
+        if topic.tracker.stall.as_ref().is_some_and(|stall| stall.age > max_wait) {
+            self.health.request_replacement(Replacement::Planned);
+        }
 
         let long_waits = match &topic.tracker.stall {
             Some(stall) => {

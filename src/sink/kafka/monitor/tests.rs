@@ -19,6 +19,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use self::fixture::{MonitorFixture, NO_LEADER};
 use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::pool::ClusterState;
+use crate::sink::kafka::retention::Retention;
 
 #[test]
 fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
@@ -93,6 +94,20 @@ fn an_outage_does_not_count_as_a_leaders_silence() {
     fixture.run_seconds(10);
     // Each further lookup repeats these two updates.
     assert_eq!(fixture.take_updates()[..2], ["stalled", "NO_PROGRESS"]);
+}
+
+#[test]
+fn records_are_taken_back_before_an_outage_lets_them_expire() {
+    let mut fixture = MonitorFixture::with_open_partitions(1);
+    // A record may wait for a quarter of this retention, which is 100 s.
+    fixture.topic.lock().retention = Retention::Millis(400_000);
+    fixture.send(0);
+    fixture.is_reachable = false;
+    fixture.run_seconds(95);
+    assert!(fixture.replacements.is_empty());
+
+    fixture.run_seconds(10);
+    assert_eq!(fixture.replacements, [Replacement::Planned]);
 }
 
 #[test]

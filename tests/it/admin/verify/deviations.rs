@@ -3,8 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use rdkafka::admin::{AdminClient, AdminOptions};
-use rdkafka::client::DefaultClientContext;
+use rdkafka::admin::AdminOptions;
 use rdkafka::config::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -13,13 +12,14 @@ use serde_json::{Value, json};
 
 use super::{nonzero_counts, record_all_rows_as_processed, verify, verify_as_text};
 use crate::support::{
-    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, list_parked,
-    wait_while_progressing,
+    Database, ORIGINAL_TIMESTAMP_HEADER, Reader, Relay, Server, Settings, Topics, kafka_brokers,
+    list_parked, wait_while_progressing,
 };
 
 in_fast_suite!(each_deviation_is_named_with_its_events);
 on_postgres!(
     the_advised_resend_delivers_the_missing_events,
+    late_records_are_judged_by_their_original_time,
     parked_dropped_and_unprocessed_events_are_not_missing,
     records_that_kafka_has_deleted_are_not_missing,
     only_rows_in_the_time_range_are_compared
@@ -58,8 +58,16 @@ impl Fixture {
         record_all_rows_as_processed(&self.database).await;
     }
 
+    /// Deletes the topic's oldest records, as its retention would.
+    async fn delete_first_records(&self, count: i64) {
+        let mut before = TopicPartitionList::new();
+        before.add_partition_offset(&self.topics.name("order"), 0, Offset::Offset(count)).unwrap();
+        self.topics.admin().delete_records(&before, &AdminOptions::new()).await.unwrap();
+    }
+
     /// Produces records without a relay. Each is given as its key, its event's number and the names
-    /// of extra headers.
+    /// of extra headers. A record with the header [`ORIGINAL_TIMESTAMP_HEADER`] has its time there,
+    /// and the current time as its timestamp.
     async fn produce(&self, records: &[(&str, u32, &[&str])]) {
         let producer: BaseProducer =
             ClientConfig::new().set("bootstrap.servers", self.topics.brokers()).create().unwrap();
@@ -67,15 +75,20 @@ impl Fixture {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let now = i64::try_from(now.as_millis()).unwrap();
 
-        for (key, n, extra_headers) in records {
+        for ((key, n, extra_headers), send_time) in records.iter().zip(now..) {
+            // The timestamps are a minute old, and increase with the event's number, as commit
+            // times would.
+            let mut time = now - 60_000 + i64::from(*n);
             let id = self.database.event_id(*n).await;
             let mut headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(&id) });
             for name in *extra_headers {
-                headers = headers.insert(Header { key: name, value: Some("x") });
+                let mut value = "x".to_owned();
+                if *name == ORIGINAL_TIMESTAMP_HEADER {
+                    value = time.to_string();
+                    time = send_time;
+                }
+                headers = headers.insert(Header { key: name, value: Some(&value) });
             }
-            // The timestamps are a minute old, and increase with the event's number, as commit
-            // times would.
-            let time = now - 60_000 + i64::from(*n);
             let record = BaseRecord::to(&topic).key(*key).payload("").headers(headers);
             producer.send(record.timestamp(time)).map_err(|(error, _)| error).unwrap();
         }
@@ -149,6 +162,28 @@ async fn each_deviation_is_named_with_its_events(server: Server) {
     let text = verify_as_text(settings, &[]);
     let id = database.event_id(5).await;
     assert!(text.contains("resend -c") && text.contains(&format!("--id {id}")), "{text}");
+}
+
+/// The send times always ascend, so only the original times show that event 3 has overtaken 2.
+async fn late_records_are_judged_by_their_original_time(server: Server) {
+    let fixture = Fixture::new(server, "late").await;
+    let Fixture { database, settings, .. } = &fixture;
+    for n in 1..=3 {
+        database.insert("order", "a", n).await;
+    }
+    fixture.lose_all_events().await;
+    let late: &[&str] = &[ORIGINAL_TIMESTAMP_HEADER];
+    fixture.produce(&[("a", 1, late), ("a", 3, late), ("a", 2, late)]).await;
+
+    let (passed, report) = verify(settings, &[]);
+    assert!(!passed && nonzero_counts(&report) == [("out_of_order", 1)], "{report:#}");
+    assert_eq!(example_numbers(database, &report["out_of_order"]).await, ["2"]);
+
+    // Row 1 was created after the original times of the remaining records, but before they were
+    // sent. Its record can therefore have expired.
+    fixture.delete_first_records(1).await;
+    let (_, report) = verify(settings, &[]);
+    assert_eq!(nonzero_counts(&report), [("out_of_order", 1), ("deleted", 1)], "{report:#}");
 }
 
 /// The slot skips two events, so the relay never reads them.
@@ -228,11 +263,7 @@ async fn records_that_kafka_has_deleted_are_not_missing(server: Server) {
     // topic retention.
     let delete = "DELETE FROM outbox WHERE payload->>'n' = '5'";
     database.sql().run(delete).await;
-    let admin: AdminClient<DefaultClientContext> =
-        ClientConfig::new().set("bootstrap.servers", topics.brokers()).create().unwrap();
-    let mut before = TopicPartitionList::new();
-    before.add_partition_offset(&topics.name("order"), 0, Offset::Offset(2)).unwrap();
-    admin.delete_records(&before, &AdminOptions::new()).await.unwrap();
+    fixture.delete_first_records(2).await;
     assert!(relay.terminate().await.success());
     record_all_rows_as_processed(database).await;
 

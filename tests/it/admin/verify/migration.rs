@@ -38,6 +38,9 @@ on_postgres!(
 /// 2026-01-02T00:00:00Z in milliseconds. The record of event `n` is `n` minutes later.
 const MIDNIGHT_MS: i64 = 1_767_312_000_000;
 
+/// The settings of a topic that keeps records from that day.
+const KEEP_FOREVER: [(&str, &str); 1] = [("retention.ms", "-1")];
+
 /// An outbox on which `init` has not run, and its topic `order`.
 struct Fixture {
     database: Database,
@@ -72,7 +75,7 @@ impl Fixture {
         let topics = Topics::new(&kafka_brokers(), "migration");
         let partitions = 6;
         let replication_factor = 1;
-        topics.create("order", partitions, replication_factor, &[]).await;
+        topics.create("order", partitions, replication_factor, &KEEP_FOREVER).await;
         let settings =
             Settings::new(&database, &topics).with("routes.0.headers.eventType", Value::Null);
         Self { database, topics, settings }
@@ -113,7 +116,7 @@ impl Fixture {
     async fn produce_invoices(&self, id_of: impl Fn(u32) -> String) -> String {
         let partitions = 1;
         let replication_factor = 1;
-        self.topics.create("invoice", partitions, replication_factor, &[]).await;
+        self.topics.create("invoice", partitions, replication_factor, &KEEP_FOREVER).await;
         let topic = self.topics.name("invoice");
         self.produce(|draft| {
             draft.topic.clone_from(&topic);

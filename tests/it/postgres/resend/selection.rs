@@ -210,7 +210,7 @@ async fn a_key_with_parked_events_is_left_out(server: Server) {
     assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [3, 4]);
 }
 
-/// Event 5 is nine days old, and is delivered normally. The topic is then limited to records of the
+/// Event 5 is two days old, and is delivered normally. The topic is then limited to records of the
 /// last day (86,400,000 ms), so it rejects that event during the resend. The command must name the
 /// event, and resend the other eight.
 async fn an_event_with_a_rejected_timestamp_delays_no_other(server: Server) {
@@ -218,7 +218,7 @@ async fn an_event_with_a_rejected_timestamp_delays_no_other(server: Server) {
     let _relay = Relay::streaming(&fixture.settings).await;
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
                   SELECT 'order', n, 'happened', jsonb_build_object('n', n),
-                         now() - CASE n WHEN 5 THEN interval '9 days' ELSE '0' END
+                         now() - CASE n WHEN 5 THEN interval '2 days' ELSE '0' END
                   FROM generate_series(1, 9) AS n";
     fixture.database.sql().run(insert).await;
     let mut reader = Reader::new(&fixture.topics);

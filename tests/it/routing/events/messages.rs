@@ -243,7 +243,8 @@ fn route_by_partition_column(settings: Settings, topics: &Topics) -> Settings {
 async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
     let fixture =
         Fixture::start(server, CREATE_OUTBOX_WITH_PARTITION, route_by_partition_column).await;
-    fixture.topics.create("shards", 12, 1, &[]).await;
+    // The route's timestamp is sent as it is, so the default retention would delete row 1's record.
+    fixture.topics.create("shards", 12, 1, &[("retention.ms", "-1")]).await;
     let insert = "INSERT INTO outbox VALUES (1, 'shards', 'ord-1001', 'Paid', 'v', 11, '2026-11-30 09:05:00.5+00'),
                   (2, 'shards', 'ord-1001', 'Paid', '', 3, NULL), (3, 'shards', 'ord-1001', 'Paid', 'v', NULL, NULL)";
     let records = fixture.insert_and_read(insert, 3).await;

@@ -186,7 +186,8 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     sql.run(&create).await;
 
     let topics = Topics::new(&kafka_brokers(), "types");
-    topics.create("all", 1, 1, &[]).await;
+    // The records have the rows' fixed creation time, for which the default retention is too short.
+    topics.create("all", 1, 1, &[("retention.ms", "-1")]).await;
     let route = |options: Value| {
         let mut route = json!({
             "sink": "events", "topic": topics.name("all"), "timestamp": {"column": "created_at"},

@@ -153,7 +153,13 @@ impl Fixture {
 /// cannot share it.
 async fn start_kafka() -> PrivateKafka {
     // The records' partitions are compared too, so each topic gets several.
-    let properties = [("auto.create.topics.enable", "true"), ("num.partitions", "6")];
+    // Some connectors take an old timestamp from a column, so the broker must not apply its
+    // retention before the records are read.
+    let properties = [
+        ("auto.create.topics.enable", "true"),
+        ("num.partitions", "6"),
+        ("log.initial.task.delay.ms", "86400000"),
+    ];
     let properties = properties.map(|(name, value)| (name, value.to_owned())).to_vec();
     PrivateKafka::start(&KafkaOptions { properties, ..Default::default() }).await
 }

@@ -6,6 +6,7 @@ use lapin::types::{AMQPValue, ShortString};
 use serde_json::json;
 
 use super::setup::{self, config, event};
+use crate::sink::driver::EVENT_TIME_SECONDS;
 use crate::support::{
     EXCHANGE, Message, QueueKind, Rabbit, RabbitReader, RabbitVersion, small_unless_soak,
 };
@@ -89,7 +90,7 @@ async fn a_message_carries_the_body_properties_and_headers_of_its_event(version:
     assert_eq!((with_headers.id(), with_headers.text()), (Some("id-1"), "{}"));
     // Delivery mode 2 is persistent, and every test event has this timestamp.
     assert_eq!(properties.delivery_mode(), &Some(2));
-    assert_eq!(properties.timestamp(), &Some(1_700_000_000));
+    assert_eq!(properties.timestamp(), &Some(EVENT_TIME_SECONDS.cast_unsigned()));
     // A capitalized `Content-Type` sets the property, and remains a header.
     assert_eq!(properties.content_type().as_ref().map(ShortString::as_str), Some("text/csv"));
     assert_eq!(with_headers.header("Content-Type"), Some("text/csv"));

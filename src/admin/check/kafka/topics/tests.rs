@@ -2,6 +2,7 @@
 //! need no broker.
 
 use super::*;
+use crate::config::CreateTopics;
 use crate::report::finding::Level;
 use crate::sink::kafka::cluster::ErrorContext;
 
@@ -172,6 +173,18 @@ fn missing_topics_and_unreadable_settings_are_reported_with_fixes() {
     note     sink `events`: topic `t`: size limits, replication and retention are not checked because the relay is not authorized to read the topic configuration
              fix: `kafka-acls.sh --bootstrap-server b:9092 --add --allow-principal User:relay --operation DescribeConfigs --topic t`
     ");
+}
+
+#[test]
+fn a_chosen_replication_factor_that_does_not_suit_the_cluster_is_reported() {
+    let fix = |replicas, known_brokers, configured| {
+        let options = CreateTopics { replication_factor: configured, ..CreateTopics::default() };
+        let creation = TopicCreation { options, replicas: Some(replicas), known_brokers };
+        replication_finding("sink `events`", &creation).and_then(|finding| finding.fix)
+    };
+    assert!(fix(3, 2, None).unwrap().contains("`replication_factor: 2`"));
+    assert!(fix(1, 5, None).unwrap().contains("`replication_factor: 3`"));
+    assert_eq!([fix(3, 3, None), fix(1, 1, None), fix(1, 3, Some(1))], [None, None, None]);
 }
 
 #[test]
