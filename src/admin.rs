@@ -23,6 +23,7 @@
 //! | `Members` | The stored shards of a set. A field named `of` is the number of shards in a set |
 
 mod connection;
+mod due_slot;
 pub mod check;
 pub mod validate;
 pub mod route_test;

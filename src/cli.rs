@@ -101,7 +101,7 @@ enum Command {
     Drop(drop::DropArgs),
     /// Change the number of shards while the application writes
     Reshard(reshard::ReshardArgs),
-    /// Recover from a lost slot: backfill unprocessed rows, then resume on a new slot
+    /// Recover from a lost slot: create a new one, and backfill the unprocessed rows
     Recover(recover::RecoverArgs),
     /// Check that the configuration, database and brokers are ready for `run`
     Check(check::CheckArgs),

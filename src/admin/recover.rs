@@ -1,15 +1,17 @@
 //! Implements `pgoutbox recover`, which requests the backfills that the relay does not start
 //! automatically.
 //!
-//! It changes only the stored state and, on request, the schedule tables, in one transaction. A
-//! running or halted relay continues from there.
+//! It changes the stored state and, on request, the schedule tables, in one transaction. It then
+//! replaces a slot that is lost or discarded. A running or halted relay continues from there.
 //!
 //! A state that was restored from a dump is untrusted, because its snapshots and positions may
 //! belong to another server. The recovery keeps its progress only with `--accept`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::connection::{self, admin_settings};
+use super::due_slot::DueSlot;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::preflight::slot_incompatibility;
@@ -23,12 +25,15 @@ use crate::postgres::store::{
     UnprocessedRows, shards, tables_with_event,
 };
 use crate::postgres::table::{Progress, Table};
-use crate::primitives::advice::{RECOVER, RESEND};
+use crate::primitives::advice::{CHECK, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
 /// The reason that is stored with each table that this command pins.
 const PIN_REASON: &str = "`recover` requested a backfill";
+const APPLICATION_NAME: &str = "pgoutbox recover";
+/// How long the creation of the new slot waits for open transactions.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct RecoverOptions {
     /// The administrator's URL; without it, the relay's role connects.
@@ -53,6 +58,10 @@ pub struct RecoverOptions {
 
 pub struct RecoverPlan<'a> {
     session: SqlSession,
+    /// The connection settings of the administrator.
+    admin: Settings,
+    /// The connection settings of the relay's role.
+    settings: Settings,
     config: &'a Config<PostgresConfig>,
     request: RecoveryRequest,
     pub slot: &'a str,
@@ -80,7 +89,7 @@ pub enum SlotOutcome {
     /// The relay polls, and needs no slot.
     None,
     Kept,
-    /// The relay will create a new slot.
+    /// A new slot is created.
     Created,
 }
 
@@ -119,7 +128,7 @@ pub async fn plan(
     };
 
     let admin = admin_settings(&settings, options.url.as_ref())?;
-    let session = connection::open_primary(config, &admin, "pgoutbox recover").await?;
+    let session = connection::open_primary(config, &admin, APPLICATION_NAME).await?;
     StateFormat::require_current(&session, name).await?;
     // The configuration must divide the rows among shards in the same way as the stored state.
     shards::verify(&session, source).await?;
@@ -189,6 +198,8 @@ pub async fn plan(
         && !publication::exists(&session, &source.publication).await?;
     Ok(RecoverPlan {
         session,
+        admin,
+        settings,
         config,
         request,
         slot: name,
@@ -207,9 +218,11 @@ pub async fn plan(
     })
 }
 
-/// Applies the request to the state as it is now, and fences the running session.
+/// Applies the request to the state as it is now, fences the running session, and creates a
+/// slot if the relay needs a new one.
 pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
-    let RecoverPlan { session, config, request, slot, .. } = plan;
+    let RecoverPlan { session, admin, settings, config, request, slot, lacks_publication, .. } =
+        plan;
     let mut transaction = StateTransaction::begin(&session, slot).await?;
     let mut view = RelayView::require(&session, &config.source).await?;
     let walsender_pid = relay_walsender_pid(&view)?;
@@ -252,9 +265,33 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     }
     transaction.commit(&view.state).await?;
 
-    let Some(pid) = walsender_pid else { return Ok(RecoveryStart::NextConnection) };
-    functions::terminate_backend(&session, "forcing the relay to reconnect", pid).await?;
-    Ok(RecoveryStart::Now)
+    if let Some(pid) = walsender_pid {
+        functions::terminate_backend(&session, "forcing the relay to reconnect", pid).await?;
+    }
+    // A slot cannot decode with a publication that is newer than itself. If the publication is
+    // missing, the slot is therefore left to the `init` that creates it.
+    if config.source.mode == SourceMode::Wal && !lacks_publication {
+        let due_slot = DueSlot {
+            name: slot,
+            source: &config.source,
+            session: &session,
+            admin: &admin,
+            relay: &settings,
+            application_name: APPLICATION_NAME,
+            timeout: SLOT_TIMEOUT,
+        };
+        due_slot.ensure().await.map_err(missing_slot_failure)?;
+    }
+    Ok(if walsender_pid.is_some() { RecoveryStart::Now } else { RecoveryStart::NextConnection })
+}
+
+/// Explains that the request is stored, although `cause` has prevented the creation of the slot.
+fn missing_slot_failure(cause: Failure) -> Failure {
+    let fix = format!(
+        "{}; then repeat this command",
+        cause.known_fix().unwrap_or(&format!("run `{CHECK}`"))
+    );
+    Failure::fixable("the recovery is requested, but has no slot yet").cause(cause).fix(fix)
 }
 
 impl RecoverOptions {

@@ -263,8 +263,15 @@ impl CommittedEvents {
             let will_recover = source.recovers_lost_slot
                 && recovery::is_invalidated(&view)
                 && recovery::first_table_obstacle(&view, "").is_none();
+            // A slot that the relay has yet to take over may have the events of deleted rows.
+            let awaits_slot = source.mode == SourceMode::Wal
+                && view.stored.is_trusted
+                && view.state.checkpoint.source == Source::Tables
+                && view.has_usable_slot();
             let shard_obstacle = if will_recover {
                 Some(format!("slot `{}` is invalid and not recovered yet", view.stored.row.slot))
+            } else if awaits_slot {
+                Some(format!("the relay has not begun to read slot `{}`", view.stored.row.slot))
             } else {
                 let unsettled = check_settled(session, &view, rows, self.wal_end, &self.role)
                     .await?

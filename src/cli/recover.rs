@@ -18,8 +18,8 @@ use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Use this when the slot was invalidated, dropped or lost in a failover, after restoring a dump, or when `status` reports
-a gap. The command records a recovery request. The relay then backfills the rows that are not known to be processed,
-in insertion order. It keeps a usable slot, and otherwise creates a new one. Some events may be delivered twice.
+a gap. The command keeps a usable slot, and otherwise creates a new one. The relay then backfills the rows that are
+not known to be processed, in insertion order. Some events may be delivered twice.
 Deleted rows and logical messages within a gap cannot be recovered.
 
 Recovery starts only after this command: immediately on a running relay, within a minute on a halted relay,
@@ -220,7 +220,7 @@ impl RecoverArgs {
             SlotOutcome::Created => {
                 // A backfill cannot restore what only the old slot had, such as deleted rows and logical messages.
                 lines.extend(unprocessed.describe_unrecoverable().map(|lost| ("lost", lost)));
-                lines.push(("create", format!("slot {name}, after the backfill")));
+                lines.push(("create", format!("slot {name}")));
             }
         }
 

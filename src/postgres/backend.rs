@@ -329,7 +329,7 @@ impl Postgres {
             let report = require_preflight(context.config, &self.settings).await?;
             self.follow_instances_if_stored(&report);
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
-            // With `RunFromTables`, the next session reads the tables directly, so it does not
+            // With `RunFromTables`, the next session polls or creates a slot, so it does not
             // matter who holds the slot.
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
             let is_slot_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
@@ -407,8 +407,8 @@ impl Postgres {
             SqlState::UNDEFINED_FILE,
             SqlState::UNDEFINED_OBJECT,
         ]);
-        // `RunFromTables` means that the recovery has already begun: the tables are read until a
-        // new slot exists.
+        // `RunFromTables` means that the recovery has already begun: the next session creates a
+        // new slot.
         let recovers = |report: Preflight| {
             report.recovers_slot || matches!(report.decision, Some(Decision::RunFromTables))
         };

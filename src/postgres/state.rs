@@ -30,6 +30,7 @@
 //! | `checkpoint`, `registry` | Define the two parts of [`State`] |
 //! | `plan` | Derives what the relay does with each table, as a [`TablePlan`] |
 //! | `action` | Derives whether the next session streams, finishes the slot, backfills or polls |
+//! | `backfill` | Records how far a backfill has come, and lets it continue with a new slot |
 //! | `resume` | Decides whether a stream may start later than its slot |
 //! | `grant` | Decides whether the stream waits for a privilege that a backfill lacks |
 //! | `observe` | Reconciles the state with the configuration, catalog and slot, and pins the tables that may have missed rows |
@@ -44,6 +45,7 @@
 //! | `deployment` | Records whether the relay is configured or a trial, and which sinks it has |
 
 mod checkpoint;
+mod backfill;
 mod resume;
 mod deployment;
 mod grant;
@@ -66,6 +68,7 @@ mod tests;
 use std::sync::Arc;
 
 pub use self::action::SessionAction;
+pub use self::backfill::InterruptedBackfill;
 pub use self::checkpoint::{BackfillCursor, BackfillPhase, Checkpoint, RoundCursor, Source};
 pub use self::deployment::{Deployment, DeploymentKind};
 pub use self::exemption::{CreatedRange, Exemption, LossCause, MAX_CLOCK_SKEW_MICROS, ReceiptLoss};
@@ -191,7 +194,7 @@ impl State {
 
     fn drop_cursors(&mut self, oid: u32) {
         self.checkpoint.round.take_if(|cursor| cursor.oid == oid);
-        self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
+        self.drop_backfill_cursor(oid);
     }
 
     /// Records why a pinned table cannot be read.
@@ -228,6 +231,7 @@ impl State {
     /// Removes a table's pin. The table must have been read up to `progress`, and the source must
     /// deliver everything later.
     pub fn unpin(&mut self, oid: u32, progress: &Progress) {
+        self.drop_backfill_cursor(oid);
         self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             entry.pin = None;
@@ -241,7 +245,7 @@ impl State {
     /// Records that the backfill of a table up to `progress` is settled.
     pub fn complete_backfill(&mut self, oid: u32, progress: &Progress) {
         let source = self.checkpoint.source;
-        self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
+        self.drop_backfill_cursor(oid);
         self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             // The progress alone now says which rows are processed, so forget what polling has
@@ -275,10 +279,14 @@ impl State {
 
     /// Switches to a new slot. Rows committed before its `position` must come from the tables.
     pub fn attach_slot(&mut self, position: Lsn) {
-        self.pin_all(Repair::Requested, "it may have rows that predate the slot");
+        self.pin_all_keeping_backfill(Repair::Requested, "it may have rows that predate the slot");
         // If the previous slot ended within an overlap, it may have repeated a key's older events
         // without the newer ones. This schedules the affected backfills to run again.
         self.interrupt_overlap();
+        // The new slot has passed no event, so an earlier failover cannot have lost its receipts.
+        if let Some(period) = &mut self.registry_mut().receipts {
+            period.timeline = None;
+        }
         let checkpoint = &mut self.checkpoint;
         // Leave room for the backfill's events, because parked events are ordered by position. If
         // polling ended at 10, the slot's position is at least 12, and the backfill uses 11.
@@ -305,7 +313,7 @@ impl State {
     /// Detaches a slot that could not be read to its end, and pins all tables, because they may
     /// have rows that it never sent.
     pub fn abandon_slot(&mut self, reason: &str) {
-        self.pin_all(Repair::Requested, reason);
+        self.pin_all_keeping_backfill(Repair::Requested, reason);
         // As in `attach_slot`, schedule a backfill to run again if the slot has repeated only part
         // of its rows.
         self.interrupt_overlap();
@@ -324,17 +332,22 @@ impl State {
     /// Returns the position before which the parked events of a table with this `plan` should stay
     /// parked during its backfill.
     ///
-    /// A backfill normally removes parked events and reads their rows again. The events from a lost
-    /// slot are kept instead, because only they still have the commit order, which a backfill
-    /// cannot reproduce.
+    /// A backfill normally removes parked events and reads their rows again. A requested one keeps
+    /// them instead, because it may replace a lost slot. Only those events then still have the
+    /// commit order, which a backfill cannot reproduce.
     ///
-    /// Returns `None` unless the backfill replaces a lost slot. It also returns `None` if the
-    /// backfill *repeats keys*, which means that it sends the later, processed rows of each key
-    /// too.
-    pub fn parked_kept_before(&self, source: &PostgresConfig, plan: &TablePlan<'_>) -> Option<Lsn> {
-        let replaces_slot =
-            source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;
+    /// Returns `None` for any other backfill. It also returns `None` if the backfill *repeats
+    /// keys*, which means that it sends the later, processed rows of each key too.
+    pub fn parked_kept_before(
+        &self,
+        source: &PostgresConfig,
+        oid: u32,
+        plan: &TablePlan<'_>,
+    ) -> Option<Lsn> {
+        let is_requested = self.pin_of(oid).is_some_and(|pin| pin.repair == Repair::Requested);
+        let may_replace_slot = source.mode == SourceMode::Wal && is_requested;
         let repeats_keys = plan.backfill_extent().is_some_and(|it| it.repeats_keys);
-        (replaces_slot && plan.will_backfill() && !repeats_keys).then_some(self.checkpoint.position)
+        let keeps_events = may_replace_slot && plan.will_backfill() && !repeats_keys;
+        keeps_events.then_some(self.checkpoint.position)
     }
 }

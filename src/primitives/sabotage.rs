@@ -196,6 +196,9 @@ pub enum Fault {
     /// Forgets how far polling has read a table when that table is pinned, so that rows are read
     /// again when it resumes.
     DropCursor,
+    /// Unpins a table at the end of a backfill that has lost its slot, so that the rows between its
+    /// extent and the new slot are skipped.
+    SkipSecondBackfill,
     /// Sends an old row again in a backfill because it was updated, but does not follow it with the
     /// later rows of its key.
     BackfillRowAlone,

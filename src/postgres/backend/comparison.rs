@@ -228,7 +228,7 @@ async fn remove_copies_of_table(
     let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending_sql(table));
 
     // During the backfill after a lost slot, the copies before this LSN are kept.
-    let kept_before = state.parked_kept_before(source, &plan);
+    let kept_before = state.parked_kept_before(source, table.oid, &plan);
     claim.remove_copies(session, table, &condition, repeated_from, kept_before, is_dry_run).await?;
     match kept_before {
         Some(_) => claim

@@ -1,7 +1,7 @@
 //! Opens a session that reads rows directly from the outbox tables. The backend does this for two
 //! actions:
 //!
-//! - `SessionAction::Poll` reads all tables. In WAL mode, it does so only until a new slot exists.
+//! - `SessionAction::Poll` reads all tables. In WAL mode, it only creates the slot.
 //! - `SessionAction::Backfill` reads the pinned tables, while the slot retains all later changes.
 
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Postgres {
         let application_name = format!("pgoutbox:{}", config.name);
         let session = client::connect(&self.settings, &application_name).await?;
         if mode == SourceMode::Wal && action == SessionAction::Poll {
-            // This session will end by creating a slot, so fail now if the role cannot use
+            // This session creates a slot, so fail now if the role cannot use
             // replication.
             check_replication_login(self.settings.clone()).await?;
         }

@@ -38,18 +38,12 @@ pub(super) struct BackfillMeter {
 impl BackfillMeter {
     /// Records the progress of the tables whose backfill is `running`, which is keyed by OID.
     /// Returns the overall progress, or `None` without a backfill.
-    ///
-    /// With `awaits_slot`, the relay is catching up by polling before it creates its slot. The
-    /// backfill then counts as running even after its last table has finished.
     pub(super) fn update(
         &mut self,
         running: BTreeMap<u32, TableProgress>,
-        awaits_slot: bool,
         now: Instant,
     ) -> Option<BackfillProgress> {
-        // With no running table, there is progress to report only if some tables have finished and
-        // the slot is yet to be created.
-        if running.is_empty() && (self.tables.is_empty() || !awaits_slot) {
+        if running.is_empty() {
             *self = Self::default();
             return None;
         }
@@ -127,37 +121,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_spans_all_tables_and_ends_when_the_slot_is_created() {
+    fn progress_spans_all_tables() {
         let mut meter = BackfillMeter::default();
         let start = Instant::now();
-        let mut progress_at = |seconds, tables: &[(u32, TableProgress)], awaits_slot| {
+        let mut progress_at = |seconds, tables: &[(u32, TableProgress)]| {
             let now = start + Duration::from_secs(seconds);
-            meter
-                .update(tables.iter().copied().collect(), awaits_slot, now)
-                .map(|it| it.to_string())
+            meter.update(tables.iter().copied().collect(), now).map(|it| it.to_string())
         };
 
-        let awaits_slot = true;
-        assert_eq!(progress_at(0, &[], awaits_slot), None);
+        assert_eq!(progress_at(0, &[]), None);
 
         // Each entry is `(OID, (rows sent, total rows))`. Table 1 has 100 rows to send, and table 2
         // is not counted yet.
         assert_eq!(
-            progress_at(0, &[(1, (0, Some(100))), (2, (0, None))], awaits_slot).unwrap(),
+            progress_at(0, &[(1, (0, Some(100))), (2, (0, None))]).unwrap(),
             "0 rows done, total not known yet"
         );
         // Table 1 has finished, and table 2 has sent 50 of 300 rows. That makes 150 rows in 15 s,
         // with 250 to go.
         assert_eq!(
-            progress_at(15, &[(2, (50, Some(300)))], awaits_slot).unwrap(),
+            progress_at(15, &[(2, (50, Some(300)))]).unwrap(),
             "150 of 400 rows done, 10 rows/s, about 25s left"
         );
         assert_eq!(
-            progress_at(40, &[], awaits_slot).unwrap(),
+            progress_at(40, &[(2, (300, Some(300)))]).unwrap(),
             "400 rows done, catching up with newer rows"
         );
-
-        let awaits_slot = false;
-        assert_eq!(progress_at(41, &[], awaits_slot), None);
+        assert_eq!(progress_at(41, &[]), None);
     }
 }

@@ -17,7 +17,7 @@ use crate::postgres::jobs::resend::{self, IncompleteStatus, OpenResend};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::source::budget::SlotBudget;
 use crate::postgres::source::poll::{Backlog, BacklogCounter};
-use crate::postgres::state::{Registry, Source, State};
+use crate::postgres::state::{Registry, State};
 use crate::postgres::store::extra_row::incomplete;
 use crate::postgres::store::receipts::{AuditStore, ReceiptStatus};
 use crate::postgres::store::{StoredState, TableGap};
@@ -93,14 +93,9 @@ impl TableMonitor {
         // its gaps are not counted.
         let may_have_gaps =
             stored.is_trusted && stored.current_state().is_some_and(State::may_have_gaps);
-        // A relay in WAL mode whose checkpoint still has `Source::Tables` is catching up from its
-        // tables, and creates its slot only afterwards. `backfill_meter` counts its backfill as
-        // running until then.
-        let awaits_slot = !is_polling
-            && stored.current_state().is_some_and(|it| it.checkpoint.source == Source::Tables);
         if !may_have_gaps {
             let no_backfills = BTreeMap::new();
-            self.backfill = self.backfill_meter.update(no_backfills, awaits_slot, Instant::now());
+            self.backfill = self.backfill_meter.update(no_backfills, Instant::now());
         }
         // Return early if there is nothing to count. Without gaps, only a polling relay has a
         // backlog, and `is_idle` says whether that still counts as empty.
@@ -132,11 +127,9 @@ impl TableMonitor {
         // `effective_state` converts such a state.
         let state = stored.effective_state(catalog, Some(source));
         if may_have_gaps {
-            self.backfill = self.backfill_meter.update(
-                running_backfills(&state, source, catalog),
-                awaits_slot,
-                Instant::now(),
-            );
+            self.backfill = self
+                .backfill_meter
+                .update(running_backfills(&state, source, catalog), Instant::now());
         }
 
         if let Some(cached) = &self.cached_gaps
@@ -203,13 +196,12 @@ fn running_backfills(
         .values()
         .filter(|table| state.plan_for(source, catalog, table).will_backfill());
     let running = tables.filter_map(|table| {
-        // The pin is the stored record of a pinned table. It has the error of the last read, if
-        // that failed, and the backfill's `extent`, with the row count from the survey. The
-        // checkpoint has a cursor only for the table that is being read now.
-        let pin = state.pin_of(table.oid).filter(|pin| pin.error.is_none())?;
-        let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid);
-        let rows_done = cursor.and_then(|cursor| cursor.rows).unwrap_or(0);
-        let rows_total = pin.extent.as_ref().and_then(|extent| extent.rows);
+        // A backfill whose last read has failed does not count as running.
+        if state.pin_of(table.oid)?.error.is_some() {
+            return None;
+        }
+        let rows_done = state.backfill_cursor(table.oid).and_then(|it| it.rows).unwrap_or(0);
+        let rows_total = state.backfill_extent(table.oid).and_then(|it| it.rows);
         Some((table.oid, (rows_done, rows_total)))
     });
     running.collect()

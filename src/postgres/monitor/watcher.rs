@@ -260,9 +260,7 @@ impl Watcher {
             lines.push(format!("{newer}: only PostgreSQL 17 and later report them"));
         }
         lines.extend(match &relay.slot {
-            // A relay that starts with a backfill creates its slot afterwards, so the slot is not
-            // reported as missing until then.
-            Some(_) if sample.report.slot.is_some() || sample.report.backfill.is_some() => None,
+            Some(_) if sample.report.slot.is_some() => None,
             Some(name) => Some(format!("slot metrics: slot `{name}` does not exist")),
             None => Some(
                 "slot metrics: the temporary slot does not exist until the relay starts \

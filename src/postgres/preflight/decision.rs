@@ -17,8 +17,8 @@ pub enum Decision {
     Run,
     /// Another client created the slot; the relay creates state for it.
     Adopt,
-    /// The stored state says that the relay polls its tables. In WAL mode, it does so only until it
-    /// has created its slot.
+    /// The stored state says that the relay has no slot. It polls its tables or, in WAL mode,
+    /// creates its slot.
     RunFromTables,
     /// There is neither a slot nor state.
     NotInitialized(Failure),

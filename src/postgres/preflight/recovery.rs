@@ -30,8 +30,8 @@ pub fn is_invalidated(view: &RelayView) -> bool {
         && view.slot.as_ref().is_some_and(SlotInfo::is_lost)
 }
 
-/// Returns a cause and its fix if `table` cannot be recovered automatically. Until its new slot
-/// exists, the relay polls the table. That needs read access, a transaction ID column, and an
+/// Returns a cause and its fix if `table` cannot be recovered automatically. A backfill that
+/// sends exactly the missed rows, in order, needs read access, a transaction ID column, and an
 /// identity column in insertion order. `role` is the relay's database role.
 pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
     let (problem, fix) = if !table.may_select() {

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `Run` | The relay continues from its stored state |
 //! | `Adopt` | Another client created the slot, and the relay creates state for it |
-//! | `RunFromTables` | The relay first backfills its tables, and creates its slot afterwards |
+//! | `RunFromTables` | The relay first creates its slot, and then backfills its tables |
 //! | `NotInitialized`, `Stop` | The relay cannot start until it has been initialized or recovered |
 //!
 //! A finding's *subject* is the object that it is about, such as "slot `orders`".
@@ -123,9 +123,9 @@ pub async fn check(
         // There is no decision if the state tables are unusable. That error was reported above, and
         // must be fixed before the slot.
         (None, None) if decision.is_none() => {}
-        // The relay starts with a backfill, and needs no slot until that backfill has caught up.
+        // The stored state has no slot yet, so the relay begins by creating one or taking it over.
         (None, _) => {
-            let message = "`run` creates it once the backfill has caught up";
+            let message = "`run` sets it up, and then backfills the earlier rows";
             findings.push(Finding::ok(format!("slot `{name}`"), message));
         }
     }
@@ -150,8 +150,7 @@ pub async fn decide_start(
         Decision::Stop(failure) => found
             .and_then(|slot| foreign_slot_failure(name, slot, &context.settings.dbname))
             .or_else(|| Some(failure.clone())),
-        // The relay replaces the slot after its backfill, so it does not matter whether the slot is
-        // lost.
+        // The relay replaces a lost slot, so only an incompatible one prevents the start.
         Decision::RunFromTables => {
             found.and_then(|slot| slot_incompatibility(name, slot, &context.settings.dbname))
         }

@@ -17,7 +17,7 @@ pub enum SessionAction {
     FinishSlot,
     /// Read pinned tables while the slot retains all later changes.
     Backfill,
-    /// Poll the tables. A relay in WAL mode does this only until it has a new slot.
+    /// Poll the tables. A relay in WAL mode creates its slot instead.
     Poll,
 }
 

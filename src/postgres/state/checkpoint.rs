@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::StreamPosition;
+use super::{InterruptedBackfill, StreamPosition};
 use crate::postgres::table::{PgSnapshot, Progress};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -38,6 +38,10 @@ pub struct Checkpoint {
     pub round: Option<RoundCursor>,
     /// The cursor of the unfinished backfill, if there is one.
     pub backfill: Option<BackfillCursor>,
+    /// The unfinished backfill that began before the current slot, if there is one. Earlier
+    /// releases remove it when they write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interrupted_backfill: Option<InterruptedBackfill>,
     /// Whether the slot with the relay's name belongs to this relay. This matters only while
     /// `source` is [`Source::Tables`].
     pub owns_slot: bool,

@@ -297,7 +297,8 @@ impl State {
                 entry.fingerprint = None;
             }
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
-            self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
+            let reason = "the slot was recreated or advanced by another client";
+            self.pin_all_keeping_backfill(Repair::Backfill, reason);
             // Repeat any backfill whose overlap was cut short. The old slot may have sent a key's
             // older events again, and the newer ones will now never follow.
             self.interrupt_overlap();

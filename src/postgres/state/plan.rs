@@ -84,16 +84,18 @@ impl State {
             (Source::Slot, _) => self.plan_for_gap_in_slot(source, table, pin),
             // A polling relay attempts every read, and suspends the table if that fails.
             (Source::Tables, Repair::Poll) => TablePlan::Poll,
-            (Source::Tables, Repair::Backfill | Repair::Requested) => TablePlan::backfill_of(pin),
+            (Source::Tables, Repair::Backfill | Repair::Requested) => {
+                self.next_backfill_step(table)
+            }
         }
     }
 
-    fn plan_for_gap_in_slot<'a>(
+    fn plan_for_gap_in_slot(
         &self,
         source: &PostgresConfig,
         table: &Table,
-        pin: &'a Pin,
-    ) -> TablePlan<'a> {
+        pin: &Pin,
+    ) -> TablePlan<'_> {
         let has_order_column = table.order_column.is_some();
         let filters_origin = source.origin == Origin::None;
 
@@ -124,14 +126,19 @@ impl State {
 
         // An unsafe backfill runs only on request. The sabotage starts it without one.
         if pin.repair == Repair::Requested || sabotage::active(Fault::BackfillUnordered) {
-            TablePlan::backfill_of(pin)
+            self.next_backfill_step(table)
         } else if filters_origin {
             TablePlan::Watch(BackfillObstacle::OriginFilter)
         } else if !has_order_column {
             TablePlan::Watch(BackfillObstacle::NoOrderColumn)
         } else {
-            TablePlan::backfill_of(pin)
+            self.next_backfill_step(table)
         }
+    }
+
+    /// Returns the next step of a backfill that nothing prevents.
+    fn next_backfill_step(&self, table: &Table) -> TablePlan<'_> {
+        self.backfill_extent(table.oid).map_or(TablePlan::Survey, TablePlan::Backfill)
     }
 
     fn plan_for_unconfigured<'a>(
@@ -180,11 +187,6 @@ impl<'a> TablePlan<'a> {
             Self::Backfill(extent) => Some(*extent),
             _ => None,
         }
-    }
-
-    /// Returns the next step of a backfill that nothing prevents.
-    fn backfill_of(pin: &'a Pin) -> Self {
-        pin.extent.as_ref().map_or(Self::Survey, Self::Backfill)
     }
 }
 

@@ -292,17 +292,18 @@ impl State {
     /// on the parent if this table becomes a partition.
     pub(super) fn selection_after_cursor(&self, table: &Table) -> Option<Selection> {
         // The cursor is valid only if the table still has the order column that its entry records.
-        let entry = self.entry(table.oid).filter(|it| it.order == table.order_attnum())?;
-        let cursor = self.checkpoint.backfill.as_ref();
-        let cursor = cursor
-            .filter(|cursor| cursor.oid == table.oid && cursor.phase == BackfillPhase::Ordered)?;
+        if self.entry(table.oid)?.order != table.order_attnum() {
+            return None;
+        }
+        let cursor =
+            self.backfill_cursor(table.oid).filter(|it| it.phase == BackfillPhase::Ordered)?;
         let condition = format!(
             "(tableoid = ANY (ARRAY{:?}::oid[]) AND {} <= {}) IS NOT TRUE",
             table.member_oids,
             table.order_sql()?,
             cursor.after?
         );
-        let scope = entry.pin.as_ref()?.extent.as_ref()?.progress.clone();
+        let scope = self.backfill_extent(table.oid)?.progress.clone();
         Some(Selection::new(table, condition, Some(scope)))
     }
 
@@ -348,9 +349,8 @@ impl State {
     /// Returns the condition for the rows that the table's backfill has settled: its earlier
     /// phases, and this one up to the cursor.
     fn settled_by_backfill_sql(&self, table: &Table) -> Option<String> {
-        let BackfillCursor { phase, after, .. } =
-            self.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid)?;
-        let extent = self.pin_of(table.oid)?.extent.as_ref()?;
+        let BackfillCursor { phase, after, .. } = self.backfill_cursor(table.oid)?;
+        let extent = self.backfill_extent(table.oid)?;
         let earlier_phases =
             [BackfillPhase::Stable, BackfillPhase::Recent].into_iter().take_while(|it| it != phase);
         let current = after.map(|after| {

@@ -11,7 +11,6 @@ use crate::support::{
 in_fast_suite!(existing_rows_are_sent_once);
 on_postgres!(
     existing_rows_come_first_under_load,
-    no_wal_is_retained_during_the_initial_backfill,
     only_rows_that_a_previous_poller_has_not_sent_are_backfilled,
     existing_rows_are_skipped_by_default,
     existing_rows_are_sent_in_physical_order_without_an_order_column
@@ -70,12 +69,11 @@ async fn existing_rows_come_first_under_load(server: Server) {
         let mut history = existing_rows.run(&fixture.database).await;
         let load = Workload::endless().start(&fixture.database).await;
         let stdout = fixture.init(&["--existing", "send"]);
-        // `init` defers the creation of the slot, which the relay creates after the backfill.
-        assert!(stdout.contains("backfill ") && stdout.contains("deferred slot"), "{stdout}");
+        assert!(stdout.contains("backfill ") && stdout.contains("created  slot"), "{stdout}");
 
         let mut reader = Reader::new(&fixture.topics);
-        // Start and kill the relay several times: during the backfill, during the slot's creation,
-        // and once it streams.
+        // Start and kill the relay several times: before the backfill, during it, and
+        // once it streams.
         let kills = small_unless_soak(5, 12);
         kill_during_switch_to_slot(&fixture.settings, &mut reader, kills).await;
         let _relay = Relay::streaming(&fixture.settings).await;
@@ -104,38 +102,6 @@ async fn existing_rows_are_sent_once(server: Server) {
     // test inserted directly.
     reader.read_count(history.len() + 40);
     assert_eq!(reader.read_to_end().len(), history.len() + 40);
-}
-
-/// The slot is created only after the existing rows have been delivered.
-async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
-    let fixture = Fixture::new(server, SEQ_AND_XID_COLUMNS).await;
-    fixture.insert(1..=100).await;
-    fixture.init(&["--existing", "send"]);
-
-    // The topic rejects every record with a past timestamp, so the relay halts in the middle of the
-    // backfill.
-    let partitions = 1;
-    let replicas = 1;
-    fixture
-        .topics
-        .create("order", partitions, replicas, &[("message.timestamp.before.max.ms", "0")])
-        .await;
-    // The small window keeps the relay from reading all 100 rows before it halts.
-    let settings = fixture.settings.with("source.postgres.window.events", 10).halting();
-    let mut relay = Relay::start(&settings);
-    relay.wait_state("halted").await;
-    assert!(!relay.log().contains("slot creation started"));
-
-    // Once the topic accepts past timestamps, the backfill finishes, and the stream starts at a
-    // valid LSN.
-    fixture.topics.configure("order", &[]).await;
-    let line = relay.wait_for_log(&["replication started"]).await;
-    assert!(!line.contains(r#""from":"0/0""#), "{line}");
-    let event_number = 101;
-    fixture.database.insert("order", "a", event_number).await;
-    let mut reader = Reader::new(&fixture.topics);
-    reader.read_count(101);
-    assert_eq!(reader.read_to_end().len(), 101);
 }
 
 /// By default, `processed_at` says which rows a previous poller has sent. `--existing-where` gives

@@ -21,9 +21,9 @@ use crate::support::{
     wait_while_progressing,
 };
 
-/// The log message that begins each phase of the switch to a slot. The first phase, which reads the
-/// tables, begins with the process. Its message is therefore the empty string, which every log
-/// contains.
+/// The log message that begins each phase of the switch to a slot. The first phase begins with the
+/// process. Its message is therefore the empty string, which every log contains. The last phase
+/// includes the backfill, and follows the first directly if a command has created the slot.
 const SWITCH_PHASES: [&str; 4] =
     ["", "slot creation started", "slot creation finished", "replication started"];
 

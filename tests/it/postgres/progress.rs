@@ -15,6 +15,7 @@
 //! | `changed_columns` | Columns that are renamed or dropped while their table awaits a backfill |
 //! | `replaced_columns` | Replaced and dropped columns in empty tables, new tenants and restores |
 //! | `slots` | A replaced slot, a switch to polling, and `pgoutbox recover` |
+//! | `new_slots` | The slot that `init` and `recover` create, and a backfill that loses its slot |
 //! | `servers` | Failovers and restores, after which the stored transaction IDs mean other transactions |
 //! | `database_copies` | `recover --accept` and `recover --discard-pending` on a copy of the database |
 //! | `preflight` | What `check` and a reload say about a switch to polling, a copy on the same server, and a column hold |
@@ -90,6 +91,7 @@ mod backfills;
 mod changed_columns;
 mod replaced_columns;
 mod slots;
+mod new_slots;
 mod servers;
 mod database_copies;
 mod preflight;

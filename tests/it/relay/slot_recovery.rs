@@ -120,10 +120,14 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     fixture.write(10, 2, 0).await;
     fixture.invalidate_slot().await;
     // A relay with a single sink normally starts only once it connects, so this adds a second one.
-    // Replication starts only after the backfill has ended.
     let mut relay =
         Relay::start(&fixture.settings.clone().with("sinks.out", json!({"stdout": {}})));
-    relay.wait_for_log(&["replication started"]).await;
+    relay.wait_for_log(&["the backfill has read all rows"]).await;
+    let count_unpinned = "SELECT count(*) FROM pgoutbox.relay WHERE slot LIKE '%/state' AND NOT resend @? '$.tables.*.pin'";
+    wait_until("the end of the backfill", async || {
+        (fixture.query_number(count_unpinned).await == 1).then_some(())
+    })
+    .await;
     fixture.sink.start().await;
     fixture.verify().await;
 }

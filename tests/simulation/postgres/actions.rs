@@ -111,6 +111,11 @@ pub enum Action {
     /// Restarts the relay as an older release that ignores the position `streamed`, and removes it
     /// with each write. Repeating the action returns to the current release.
     ToggleResume,
+    /// An older release takes the relay over, and erases the record of an interrupted backfill.
+    RollBack,
+    /// An operator drops the slot, and runs `pgoutbox recover --all`, which leaves the same state
+    /// as `init --existing send`: a new slot, and a backfill of every row.
+    SendAllRows,
     /// The next process reads its stored position, and starts to stream only after this many
     /// further actions.
     DelayStart(usize),

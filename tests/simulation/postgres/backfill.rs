@@ -18,7 +18,7 @@ use pgoutbox::internals::progress::{
 };
 use pgoutbox::internals::relay::{Change, ReadFrom};
 
-use super::actions::TableId;
+use super::actions::{RowKind, TableId};
 use super::checks::{Reached, row_id};
 use super::guard::Fence;
 use super::server::{self, RowId, Server};
@@ -51,9 +51,9 @@ pub struct Backfill {
 impl Backfill {
     pub fn new(world: &mut World<'_>, catalog: Catalog, fence: Fence, start: Position) -> Self {
         let data = &world.server.data;
-        world
-            .coverage
-            .record_if(Reached::BackfillResumed, data.state.checkpoint.backfill.is_some());
+        let checkpoint = &data.state.checkpoint;
+        world.coverage.record_if(Reached::BackfillResumed, checkpoint.backfill.is_some());
+        world.coverage.record_if(Reached::BackfillKept, checkpoint.interrupted_backfill.is_some());
         Self {
             confirmed: start,
             is_complete: false,
@@ -71,7 +71,7 @@ impl Backfill {
     /// Reads the next page, as one transaction for the core. `limit` bounds its rows only if the
     /// table has an order column. Returns nothing if no table is left, or after a failure.
     pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
-        let current = self.state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
+        let current = self.state.backfill_cursors().next().map(|cursor| cursor.oid);
         let source = self.config.source.postgres().unwrap();
         let ready = self.catalog.tables.values().filter_map(|table| {
             Some((table, self.state.plan_for(source, &self.catalog, table).backfill_extent()?))
@@ -126,18 +126,18 @@ impl Backfill {
         }
 
         // A full page of an ordered table moves the cursor. Any other page completes the table.
-        if let Some(last) = rows.get(limit - 1)
+        let next = if let Some(last) = rows.get(limit - 1)
             && id.has_order_column()
         {
             let phase = BackfillPhase::Ordered;
             let after = Some(*last as i128);
             // The model omits `files`, which only a scan in physical order needs, and `rows`, which
             // only progress reports use.
-            self.state.checkpoint.backfill =
-                Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
+            Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None })
         } else {
-            self.state.complete_backfill(oid, &extent.progress);
-        }
+            None
+        };
+        self.state.record_backfill_page(oid, &extent, next.as_ref());
 
         let copies = self.copies.entry(oid).or_default();
         let ordering = table.ordering();
@@ -243,7 +243,7 @@ fn with_rest_of_keys(server: &Server, state: &State, table: TableId) -> Vec<RowI
 /// Returns the `rows` that follow the backfill's cursor, or all of them if the cursor is not in
 /// `table`.
 fn after_cursor(mut rows: Vec<RowId>, state: &State, table: TableId) -> Vec<RowId> {
-    let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid());
+    let cursor = state.backfill_cursor(table.oid());
     if let Some(last_read) = cursor.and_then(|cursor| cursor.after) {
         rows.retain(|row| (*row as i128) > last_read);
     }
@@ -271,6 +271,18 @@ pub fn remove_parked_copies(
     will_be_read
         .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));
 
+    // After a lost slot, a copy stays unless the backfill reads an earlier row of its key that has
+    // none. A row without an `xid` could make the backfill repeat any key, so no copy stays then.
+    let rows = &world.server.rows;
+    let has_copy = |row: RowId| store.rows.values().any(|event| row_id(event) == row);
+    let is_preceded = |key| {
+        let of_key = will_be_read.iter().filter(|row| rows[**row].key == key);
+        of_key.skip_while(|row| has_copy(**row)).any(|row| has_copy(*row))
+    };
+    let all_have_xid = id.has_order_column()
+        && will_be_read.iter().all(|row| rows[*row].kind != RowKind::WithoutXid);
+    let kept_before = state.parked_kept_before(source, table.oid, &plan).filter(|_| all_have_xid);
+
     // Go from the newest event to the oldest. An event that neither the backfill nor the slot will
     // deliver again must stay, and so must the earlier events of its key. The slot delivers the
     // events from the checkpoint's position on.
@@ -280,7 +292,9 @@ pub fn remove_parked_copies(
         store.rows.values().rev().filter(|event| world.server.rows[row_id(event)].table == id)
     {
         let is_copy = will_be_read.contains(&row_id(event));
-        if is_copy && !keys_to_keep.contains(&&event.key) {
+        let is_kept = kept_before.is_some_and(|position| event.place.commit_lsn < position)
+            && !is_preceded(rows[row_id(event)].key);
+        if is_copy && !is_kept && !keys_to_keep.contains(&&event.key) {
             // From now on, only the backfill can deliver this event.
             world.facts[row_id(event)].is_only_in_table = true;
             released.push(event.place);

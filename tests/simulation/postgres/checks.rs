@@ -20,6 +20,8 @@ situations! {
     //
     // A backfill read rows, resumed from a stored cursor, or parked events.
     Backfilled, BackfillResumed, BackfillParked,
+    // A backfill continued with a new slot, lost that slot too, or was erased by an earlier release.
+    BackfillKept, BackfillKeptAgain, BackfillErased,
     // A parked event was removed because a backfill reads its row, or the slot repeated a
     // backfilled event.
     CopyReleased, Overlap,

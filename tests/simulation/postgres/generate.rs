@@ -58,6 +58,8 @@ const CHOICES: &[Choice] = &[
     // This switches to or from an older release that starts every process at the slot's position.
     (1, 0.15, |_| Action::ToggleResume),
     (1, 0.15, |it| Action::DelayStart(it.rng.random_range(1..12))),
+    (1, 0.1, |_| Action::RollBack),
+    (1, 0.1, |_| Action::SendAllRows),
     (1, 0.15, |_| Action::ReplaceSlot),
     (1, 0.15, |_| Action::InvalidateSlot),
     // These two change the configuration. The first removes or adds `Legacy`, a table that lacks
@@ -112,6 +114,7 @@ pub fn history(seed: u64) -> Vec<Action> {
     let mut actions = Vec::new();
     let gap_probability = pick(&mut generator.rng, &[0.0, 0.01, 0.04]);
     let restart_probability = pick(&mut generator.rng, &[0.0, 0.0, 0.03]);
+    let lost_slot_probability = pick(&mut generator.rng, &[0.0, 0.0, 0.04]);
     // These are the remaining actions of a script, last first. They are interleaved with
     // random actions.
     let mut script = Vec::new();
@@ -122,6 +125,10 @@ pub fn history(seed: u64) -> Vec<Action> {
         }
         if script.is_empty() && generator.rng.random_bool(restart_probability) {
             script = generator.restart();
+            script.reverse();
+        }
+        if script.is_empty() && generator.rng.random_bool(lost_slot_probability) {
+            script = generator.backfill_with_lost_slots();
             script.reverse();
         }
         if !script.is_empty() && generator.rng.random_bool(0.7) {
@@ -160,6 +167,24 @@ impl Generator {
             &[Read(1), RunSink, Flush],
         ]
         .concat()
+    }
+
+    /// Returns a script in which a backfill loses its slot twice, each time after it has stored a
+    /// page. The application keeps writing, and deletes some rows at once.
+    fn backfill_with_lost_slots(&mut self) -> Vec<Action> {
+        use Action::*;
+        let table = self.table();
+        let mut script: Vec<_> = (0..4).map(|_| Write(table, self.key(), self.kind())).collect();
+        script.extend([SendAllRows, Wait(300), Check, Survey, Survey, Wait(2500), Check]);
+        script.extend([Read(50), Wait(2500), Check, Wait(10)]);
+        for _ in 0..2 {
+            let loss = pick(&mut self.rng, &[InvalidateSlot, ReplaceSlot, Failover(0, false)]);
+            let row = Write(table, self.key(), self.kind());
+            script.extend([Read(1), RunSink, RunStore, Flush, row, loss, Crash]);
+            script.extend([row, Delete(0), row]);
+        }
+        script.push(pick(&mut self.rng, &[RollBack, Run]));
+        script
     }
 
     /// Returns a script in which the relay stores its position, the slot or the whole server moves

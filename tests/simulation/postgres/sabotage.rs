@@ -121,6 +121,22 @@ fn a_replaced_slot_is_detected() {
     assert_caught(Fault::TrustSlot, Published, &[&[WRITE_ORDERS, ReplaceSlot]]);
 }
 
+/// The backfill has stored its first page when the slot is lost. The sabotage unpins the table at
+/// the end of the old extent, and so skips the row that was written in between (rule 8).
+#[test]
+fn a_second_backfill_follows_one_that_has_lost_its_slot() {
+    assert_caught(
+        Fault::SkipSecondBackfill,
+        Published,
+        &[
+            &GAP,
+            &[Read(50), Wait(300), Check],
+            &START_BACKFILL,
+            &[Read(1), RunSink, RunStore, Flush, WRITE_ORDERS, InvalidateSlot],
+        ],
+    );
+}
+
 /// The failover loses WAL that the relay has read, and the new primary writes a row there. The
 /// sabotage resumes at the old primary's position, after that row (rule 17).
 #[test]

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgoutbox::internals::progress::{
-    Catalog, DiscardedReceipts, Repair, ServerRun, Source, State, StreamPosition,
+    Catalog, DiscardedReceipts, Progress, Repair, ServerRun, Source, State, StreamPosition,
 };
 use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
 use pgoutbox::internals::sink::Sink;
@@ -385,6 +385,28 @@ impl<'h> World<'h> {
                 self.knows_streamed = !self.knows_streamed;
                 return Some(Exit::Process);
             }
+            Action::RollBack => {
+                // No release writes a restored state before `recover` has run.
+                if !server.data.is_restored {
+                    let mut state = self.stored_state();
+                    let erased = state.checkpoint.interrupted_backfill.take();
+                    self.coverage.record_if(Reached::BackfillErased, erased.is_some());
+                    self.take_over(state);
+                }
+                return Some(Exit::Process);
+            }
+            Action::SendAllRows => {
+                server.slot_positions.clear();
+                let mut state = self.stored_state();
+                state.abandon_slot("the slot was dropped");
+                for oid in state.table_oids() {
+                    state.pin(oid, Repair::Requested, "all rows were requested");
+                    state.edit_entry(oid, |entry| entry.progress = Progress::default());
+                }
+                self.take_over(state);
+                self.was_slot_disturbed = true;
+                return Some(Exit::Process);
+            }
             Action::DelayStart(actions) => self.start_delay = actions,
             Action::FailReceipts => self.fails_next_receipt_write = true,
             Action::Wait(millis) => {
@@ -455,26 +477,32 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Replaces a lost slot with a new one, as if an operator had run `pgoutbox recover`.
+    /// Gives the relay a new slot if it has none, before it reads any table. `pgoutbox recover`
+    /// does that for a missing slot, and the relay itself for an invalidated one.
     ///
-    /// It also creates a slot if the relay has switched to polling. Polling itself is not modeled,
+    /// The relay also creates a slot if it has switched to polling. Polling itself is not modeled,
     /// so the relay switches back immediately.
     fn repair_slot(&mut self) {
         let mut state = self.stored_state();
-        if self.server.slot_positions.is_empty() && state.checkpoint.source == Source::Slot {
+        let was_lost = self.server.slot_positions.is_empty();
+        let is_created_by_command = was_lost && state.checkpoint.source == Source::Slot;
+        if is_created_by_command {
+            let was_kept = state.checkpoint.interrupted_backfill.is_some();
+            self.coverage.record_if(Reached::BackfillKeptAgain, was_kept);
             state.abandon_slot("the slot is lost");
         }
         if state.checkpoint.source == Source::Slot {
             return;
         }
 
-        let was_lost = self.server.slot_positions.is_empty();
         self.settings.polls = false;
         state.reconcile(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
-        // The new slot may repeat rows that a backfill reads. `u64::MAX` says that the end of this
-        // overlap is not known yet.
-        state.checkpoint.overlap_until = Lsn::new(u64::MAX);
-        self.prepare_receipts(&mut state);
+        if !is_created_by_command {
+            // The relay creates the slot in a session of its own. Like every session without a
+            // stream, that one leaves the end of the overlap open, which `u64::MAX` says.
+            state.checkpoint.overlap_until = Lsn::new(u64::MAX);
+            self.prepare_receipts(&mut state);
+        }
         // The state is written twice: before the slot is created, and then with the new slot's
         // position.
         self.take_over(state.clone());

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use super::existing::ExistingRows;
 use super::{APPLICATION_NAME, Init};
 use crate::admin::connection;
+use crate::admin::due_slot::DueSlot;
 use crate::config::SourceMode;
 use crate::postgres::client::{self, SqlSession, functions};
 use crate::postgres::preflight::{self, Context, Decision};
-use crate::postgres::replication::slot;
+use crate::postgres::replication::slot::{self, CreatedSlot};
 use crate::postgres::state::{Deployment, Membership, Source, State};
 use crate::postgres::store;
 use crate::postgres::store::receipts::current_receipt_horizon;
@@ -212,10 +213,7 @@ impl Init<'_> {
                 self.warn_of_slot_typo(name).await
             }
             (_, Some(failure)) => Err(failure),
-            (Decision::RunFromTables, _) => self.report(
-                "deferred",
-                &format!("slot {name}: `run` creates it once the backfill has caught up"),
-            ),
+            (Decision::RunFromTables, _) => self.create_due_slot(name).await,
             (Decision::Adopt, _) => {
                 let existing = match self.options.backfill {
                     Some(true) => self.decide_existing_rows().await?,
@@ -268,28 +266,36 @@ impl Init<'_> {
             return self.report("created", &format!("relay state for slot {name}"));
         }
         self.create_state(name, &existing, StartingPoint::Tables).await?;
-        self.create_or_defer_slot(name, &existing).await
+        self.create_first_slot(name, &existing).await
     }
 
-    /// Creates the slot of a new relay whose stored state starts at its tables, or leaves that to
-    /// `run` if a backfill is due.
-    pub(super) async fn create_or_defer_slot(
+    /// Creates the slot of a relay whose stored state has none, as after polling or an interrupted
+    /// `init`. A backfill then sends the unprocessed rows that precede the slot.
+    pub(super) async fn create_due_slot(&mut self, name: &str) -> Result<(), Failure> {
+        let Context { config, settings, session, .. } = self.context;
+        let due_slot = DueSlot {
+            name,
+            source: &config.source,
+            session,
+            admin: self.admin,
+            relay: settings,
+            application_name: APPLICATION_NAME,
+            timeout: self.options.timeout,
+        };
+        match due_slot.ensure().await? {
+            Some(created) => self.report_created_slot(name, &created),
+            None => self.report("exists", &format!("slot {name}")),
+        }
+    }
+
+    /// Creates the slot of a new relay whose stored state starts at its tables.
+    pub(super) async fn create_first_slot(
         &mut self,
         name: &str,
         existing: &ExistingRows,
     ) -> Result<(), Failure> {
-        // Defer the slot if possible, because it would retain WAL during the backfill. The slot is
-        // needed now if a backfill could miss events. That applies to logical messages. It also
-        // applies if the outbox is empty, because the application may be deleting each row right
-        // after inserting it.
-        if self.context.config.source.messages.is_empty()
-            && existing.has_rows
-            && existing.should_backfill
-        {
-            return self.report(
-                "deferred",
-                &format!("slot {name}: `run` creates it, if possible after the backfill"),
-            );
+        if existing.should_backfill {
+            return self.create_due_slot(name).await;
         }
 
         // No `record_sql` is needed, because the stored state shows that the slot is this relay's.
@@ -300,7 +306,7 @@ impl Init<'_> {
             RelayView::require(session, &self.context.config.source).await?;
         // Creating the state has raised the epoch to 1, and each session raises it further.
         let has_relay_started = stored.row.epoch > 1;
-        if existing.should_backfill || has_relay_started {
+        if has_relay_started {
             // Rows from before the slot may still have to be sent. `attach_slot` pins every table,
             // so that a backfill reads them.
             state.attach_slot(position);
@@ -340,9 +346,13 @@ impl Init<'_> {
         let created =
             slot::create(creator, self.context.session, name, self.options.timeout, record_sql)
                 .await?;
-        let failover = if created.failover { ", failover" } else { "" };
-        self.report("created", &format!("slot {name} at {}{failover}", created.position))?;
+        self.report_created_slot(name, &created)?;
         Ok(created.position)
+    }
+
+    fn report_created_slot(&mut self, name: &str, created: &CreatedSlot) -> Result<(), Failure> {
+        let failover = if created.failover { ", failover" } else { "" };
+        self.report("created", &format!("slot {name} at {}{failover}", created.position))
     }
 
     /// Stores a new relay with its choice of existing rows, in one transaction, and reports the

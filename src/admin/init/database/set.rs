@@ -61,16 +61,16 @@ impl Init<'_> {
         let mut result = Ok(());
         for (shard, existing_rows) in &new_shards {
             self.report("created", &format!("relay state for shard {}", shard_name(shard)))?;
-            // If the shard's slot exists already, the relay will take it over, and backfill the
+            // If the shard's slot exists already, the relay takes it over, and backfills the
             // rows from before the slot's position.
             let needs_slot = result.is_ok()
                 && is_wal_mode
                 && slot::describe(session, shard_name(shard)).await?.is_none();
             let mut init = self.for_shard(shard);
             if needs_slot {
-                // If a backfill is due, this may leave the slot's creation to `run`, so that no WAL
-                // is retained during the backfill.
-                result = init.create_or_defer_slot(shard_name(shard), existing_rows).await;
+                result = init.create_first_slot(shard_name(shard), existing_rows).await;
+            } else if result.is_ok() && is_wal_mode {
+                result = init.create_due_slot(shard_name(shard)).await;
             }
             // Report skipped rows even after a failure. The decision to skip them is stored, so the
             // next `init` would not mention them.

@@ -79,7 +79,7 @@ impl Poller {
         }
 
         let state = &self.feed.ledger.state;
-        let oid_in_progress = state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
+        let oid_in_progress = state.backfill_cursors().next().map(|cursor| cursor.oid);
         // A backfill is ready if its table can be read and its extent has been measured. A polling
         // relay does not backfill every pinned table: polling by a status column, for
         // example, finds all unprocessed rows anyway.
@@ -219,10 +219,13 @@ impl Poller {
         }
 
         self.tables.entry(oid).on_page_sent(next.clone().map(ReadCursor::Backfill));
-        self.feed.ledger.record(move |state| match &next {
-            Some(_) => state.checkpoint.backfill.clone_from(&next),
-            None => state.complete_backfill(oid, &extent.progress),
-        });
+        self.feed
+            .ledger
+            .record(move |state| state.record_backfill_page(oid, &extent, next.as_ref()));
+        if self.plan_for(table).will_backfill() && self.tables.cursor(oid).is_none() {
+            // A second backfill follows an interrupted one, and must list the table's copies again.
+            self.tables.entry(oid).expect_backfill();
+        }
         Ok(())
     }
 
@@ -374,9 +377,8 @@ impl Scan<'_> {
         // The exception is a row with `xid >= writers_before`, which the round would not find. No
         // writer of the extent's range has such an ID, so it comes from elsewhere, such as a
         // restore from another server.
-        let is_polling = state.checkpoint.source == Source::Tables;
         let is_left_to_polling = match table.xid_and_order_sql() {
-            Some((xid, _)) if is_polling => format!(
+            Some((xid, _)) if state.omits_later_rows(table.oid) => format!(
                 "{} AND {xid} < '{}'",
                 extent.progress.unprocessed_sql(table),
                 extent.writers_before

@@ -1,13 +1,9 @@
-//! Creates the slot, in the background, for a relay in WAL mode that has none and therefore runs
-//! the poller.
+//! Creates the slot of a relay in WAL mode that has none, as after a switch from polling or an
+//! automatic recovery.
 //!
-//! A slot would retain WAL for as long as the tables' backlog is read, so it is created only after
-//! the poller has caught up. It is created immediately if some table cannot be polled, or if
-//! logical messages are configured, which only a slot captures. Slot creation waits for every open
-//! transaction, and polling continues if that takes long.
-//!
-//! In the stored state, `checkpoint.source` says whether the relay's progress already comes from a
-//! slot.
+//! The poller reads no table until the slot exists, because only a slot preserves the events whose
+//! rows the application deletes. The creation waits for every open transaction, so it runs in the
+//! background, while the poller renews its lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +22,8 @@ use crate::postgres::store::record_slot;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 
-/// How long polling pauses once the creation has started. If the slot is ready within this time, it
-/// takes over without further polling. That is preferable, because only the slot delivers events in
-/// commit order.
-const POLLING_PAUSE: Duration = Duration::from_secs(5);
+/// The relay reports that it is blocked once the creation has taken this long.
+const BLOCKED_THRESHOLD: Duration = Duration::from_secs(5);
 /// How long one attempt waits for open transactions.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,40 +38,30 @@ pub(super) struct NewSlot {
     position: Option<Lsn>,
 }
 
+impl NewSlot {
+    /// Returns the failure to report while the creation takes long.
+    pub(super) fn delay(&self) -> Option<Failure> {
+        let is_slow = self.started_at.is_some_and(|since| since.elapsed() >= BLOCKED_THRESHOLD);
+        (is_slow && self.position.is_none()).then(|| {
+            Failure::transient("the new slot is not ready yet")
+                .fix("wait for the open transactions that the relay's log names, or end them")
+        })
+    }
+}
+
 impl Poller {
-    /// Starts or finishes the creation of the slot, if that is due. Returns whether tables may be
-    /// read now.
+    /// Whether the relay is configured to read the WAL, but its state has no slot.
+    pub(super) fn lacks_slot(&self) -> bool {
+        self.polling.source.mode == SourceMode::Wal
+            && self.feed.ledger.state.checkpoint.source == Source::Tables
+    }
+
+    /// Starts the creation of the slot, and makes it the relay's source once it exists.
     pub(super) async fn advance_slot_creation(
         &mut self,
         session: &SqlSession,
-    ) -> Result<bool, Failure> {
-        let source = &self.polling.source;
-        let state = &self.feed.ledger.state;
-        if source.mode == SourceMode::Table || state.checkpoint.source == Source::Slot {
-            return Ok(true);
-        }
-
-        let mut tables = self.catalog.tables.values();
-        // Polling needs either a status column, or a transaction ID column and an order column.
-        let may_poll = source.messages.is_empty()
-            && tables.all(|table| {
-                state.polled_status_column(table).is_some() || table.xid_and_order_sql().is_some()
-            });
-        // Finish the current round first.
-        if may_poll && self.round.is_some() {
-            return Ok(true);
-        }
-
-        // The slot is created only after the pinned tables are backfilled, because a new slot would
-        // make those backfills start over. A *stuck* backfill is not waited for: it has
-        // failed before reading its first page, and so has no progress to lose.
-        let has_cursor =
-            |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|cursor| cursor.oid == oid);
-        let is_stuck =
-            |oid: u32| !has_cursor(oid) && state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
-        let has_caught_up =
-            self.has_polled && self.pinned_tables().all(|table| is_stuck(table.oid));
-        if self.new_slot.started_at.is_none() && (has_caught_up || !may_poll) {
+    ) -> Result<(), Failure> {
+        if self.new_slot.started_at.is_none() {
             self.new_slot.started_at = Some(Instant::now());
             let polling = self.polling.clone();
             let wake_poller = Arc::clone(&self.wakeup.signal);
@@ -91,20 +75,14 @@ impl Poller {
                 .map_err(|error| Failure::fixable("slot creation was aborted").cause(error))?;
             self.new_slot.position = Some(created?);
         }
-        let Some(position) = self.new_slot.position else {
-            return Ok(may_poll
-                && self.new_slot.started_at.is_none_or(|since| since.elapsed() >= POLLING_PAUSE));
-        };
+        let Some(position) = self.new_slot.position else { return Ok(()) };
 
-        // `record_slot` stores the position and time of the slot's creation. `attach_slot` makes
-        // the slot the relay's source, and pins every table, because the rows that
-        // committed before `position` must still be read from the tables.
-        let slot_name = &self.feed.ledger.owner.claim.slot;
-        record_slot(session, slot_name, position).await?;
+        record_slot(session, &self.feed.ledger.owner.claim.slot, position).await?;
         self.feed.ledger.record(move |state| state.attach_slot(position));
-        // The poller's next step deals with those pinned tables, and should follow without a pause.
+        // A backfill must number its events from the slot's position, which takes a new session.
+        self.must_reopen = true;
         self.next_pause = Duration::ZERO;
-        Ok(false)
+        Ok(())
     }
 }
 

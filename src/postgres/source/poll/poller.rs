@@ -217,8 +217,9 @@ impl Poller {
         }
 
         let mut is_busy = false;
-        let may_read = self.advance_slot_creation(session).await?;
-        if may_read {
+        if self.lacks_slot() {
+            self.advance_slot_creation(session).await?;
+        } else {
             is_busy = self.advance_backfill(session).await?;
             // A backfill that has pages to read gets a time slice, after which the other tables
             // have their turn.
@@ -230,7 +231,7 @@ impl Poller {
                 is_busy = is_busy || has_more;
             }
         }
-        self.feed.health.lock().stall = self.blocking_failure();
+        self.feed.health.lock().stall = self.new_slot.delay().or_else(|| self.blocking_failure());
         if is_busy { Ok(()) } else { self.wait_for_next_round(session).await }
     }
 

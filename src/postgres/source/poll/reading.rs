@@ -73,7 +73,7 @@ impl Poller {
     /// because such polling finds every unprocessed row.
     pub(super) fn needs_backfill(&self, table: &Table) -> bool {
         self.plan_for(table).will_backfill()
-            && matches!(self.polling_status_column(table), Ok(None))
+            && matches!(Self::polling_status_column(table), Ok(None))
     }
 
     /// Takes the snapshot of a new round and selects its tables. Returns `true`, because the round
@@ -140,7 +140,7 @@ impl Poller {
             let entry = state
                 .entry(table.oid)
                 .filter(|entry| entry.pin.is_none() && entry.unmarked.is_empty())?;
-            let status_column = self.polling_status_column(table).ok()?;
+            let status_column = Self::polling_status_column(table).ok()?;
             if status_column != entry.mark {
                 return None;
             }
@@ -247,7 +247,7 @@ impl Poller {
         table: &Arc<Table>,
     ) -> Result<(), Failure> {
         let oid = table.oid;
-        let status_column = self.polling_status_column(table)?;
+        let status_column = Self::polling_status_column(table)?;
         // If the table was last polled in another way, switch over first.
         if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != status_column) {
             match status_column {

@@ -67,12 +67,12 @@ pub(super) enum ReadCursor {
 
 impl ReadCursor {
     /// Returns the cursors that an earlier session has stored, by table OID.
-    pub(super) fn resume(State { checkpoint, .. }: &State) -> HashMap<u32, Self> {
+    pub(super) fn resume(state: &State) -> HashMap<u32, Self> {
         let mut cursors = HashMap::new();
-        if let Some(RoundCursor { to, oid, after: Some(after) }) = &checkpoint.round {
+        if let Some(RoundCursor { to, oid, after: Some(after) }) = &state.checkpoint.round {
             cursors.insert(*oid, Self::Round(to.clone(), *after));
         }
-        if let Some(cursor) = &checkpoint.backfill {
+        for cursor in state.backfill_cursors() {
             cursors.insert(cursor.oid, Self::Backfill(cursor.clone()));
         }
         cursors

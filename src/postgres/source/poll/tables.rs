@@ -130,25 +130,14 @@ impl Poller {
     }
 
     /// Returns the status column by which to poll the table, or `None` to poll it by transaction
-    /// ID. A relay that is configured to poll chooses by the table's columns. A relay in WAL
-    /// mode polls only temporarily, until its slot exists, so it keeps the choice that its
-    /// state records. Fails if the table's columns are unsuitable.
-    pub(super) fn polling_status_column(
-        &self,
-        table: &Table,
-    ) -> Result<Option<StatusColumn>, Failure> {
-        let wanted = match self.polling.source.mode {
-            SourceMode::Table => table.polling_status_column(),
-            SourceMode::Wal => table
-                .check_shape()
-                .map(|()| self.feed.ledger.state.polled_status_column(table).cloned()),
-        };
+    /// ID. Fails if the table's columns are unsuitable.
+    pub(super) fn polling_status_column(table: &Table) -> Result<Option<StatusColumn>, Failure> {
         // The error code `CHANGED` says that the table no longer matches its description.
         // `handle_read_result` then treats the failure as the table's, rather than the
         // connection's.
-        wanted.map_err(
-            |failure| if failure.error_code().is_some() { failure } else { failure.code(CHANGED) },
-        )
+        table.polling_status_column().map_err(|failure| {
+            if failure.error_code().is_some() { failure } else { failure.code(CHANGED) }
+        })
     }
 
     /// Handles the result of a read. After a first failure the table is described again and retried
@@ -216,10 +205,9 @@ impl Poller {
             self.pin(table.oid, Repair::Poll, reason);
         }
         // A brief lock during ordinary polling is not stored as the pin's error, because the table
-        // would be reported as needing an operator. Otherwise the error is needed: it shows that a
-        // backfill has failed, so that the creation of a slot need not wait for it.
-        let is_polled = self.polling.source.mode == SourceMode::Table
-            && matches!(self.plan_for(table), TablePlan::Poll);
+        // would be reported as needing an operator. Otherwise the error is needed: it shows why a
+        // backfill does not advance.
+        let is_polled = matches!(self.plan_for(table), TablePlan::Poll);
         if !(is_briefly_locked && is_polled) {
             self.record_pin_error(table.oid, &failure);
         }

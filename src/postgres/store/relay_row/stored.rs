@@ -350,13 +350,9 @@ fn progress_snapshots(state: &State) -> Vec<&PgSnapshot> {
     if let Some(round) = &state.checkpoint.round {
         snapshots.push(&round.to);
     }
-    for entry in state.registry.tables.values() {
+    for (oid, entry) in &state.registry.tables {
         snapshots.push(&entry.progress.snapshot);
-        if let Some(pin) = &entry.pin
-            && let Some(extent) = &pin.extent
-        {
-            snapshots.push(&extent.progress.snapshot);
-        }
+        snapshots.extend(state.backfill_extent(*oid).map(|extent| &extent.progress.snapshot));
     }
     snapshots
 }

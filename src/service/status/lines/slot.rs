@@ -94,9 +94,7 @@ fn backlog_without_slot(status: &StatusSnapshot) -> Option<StatusLine> {
         return Some(StatusLine::new("tables", text));
     }
 
-    let awaits_slot = monitor.backfill.is_some() && monitor.slot.is_none();
-    awaits_slot
-        .then(|| StatusLine::new("slot", "created after the backfill, so no WAL is retained"))
+    None
 }
 
 /// Describes a slot in one line, for commands that cannot get the status from a running relay.

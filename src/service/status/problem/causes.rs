@@ -93,10 +93,9 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
             failures.add_all(&StateReason::of(relay).failures);
             (reason.clone(), fix.clone())
         }
-        // A running backfill means that the loss is already being repaired. And if the relay's
-        // state has changed since the sample, the lost slot may have been replaced in the
-        // meantime.
-        _ if monitor.backfill.is_some() || sample_predates_state => return None,
+        // If the relay's state has changed since the sample, the lost slot may have been replaced
+        // in the meantime.
+        _ if sample_predates_state => return None,
         // The fix is worded for the managed service that hosts the server, if any.
         _ => (danger.to_string(), danger.remedy.render(monitor.managed.as_ref())),
     };

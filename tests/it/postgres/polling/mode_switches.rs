@@ -1,8 +1,8 @@
 //! Tests that changing `source.postgres.mode` between `wal` (streaming) and `table` (polling) loses
 //! and reorders no event.
 //!
-//! A relay that switches to streaming keeps polling until it has created its slot. A switch to
-//! polling drops the slot.
+//! A switch to streaming creates the slot, and then backfills the earlier rows. A switch to polling
+//! drops the slot.
 
 use rand::Rng;
 
@@ -17,7 +17,7 @@ on_postgres!(
     repeated_switches_under_load_lose_and_reorder_nothing,
     switches_by_reload_lose_and_reorder_nothing,
     kills_during_switches_lose_and_reorder_nothing,
-    an_open_transaction_holds_up_only_the_switch,
+    an_open_transaction_delays_the_switch,
     streamed_rows_are_not_redelivered_when_polling_by_status_column,
     check_reports_a_slot_left_by_an_unfinished_switch,
     a_slot_recreated_during_a_switch_loses_no_row,
@@ -180,9 +180,9 @@ fn assert_clean_except_for_changed_duplicates(report: Report) {
     Report { changed_duplicates: Vec::new(), ..report }.assert_clean();
 }
 
-/// Creating a slot waits for every open transaction. The relay must keep polling until the slot
-/// exists.
-async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
+/// Creating a slot waits for every open transaction. The relay must report that, and deliver
+/// every event once the slot exists.
+async fn an_open_transaction_delays_the_switch(server: Server) {
     // On the shared server, the open transaction would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "switchopen").await;
@@ -197,7 +197,7 @@ async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
     for n in 1..=5 {
         database.insert("order", "a", n).await;
     }
-    reader.read_count(5);
+    relay.wait_state("blocked").await;
     relay.wait_for_log(&["slot creation is waiting for transaction"]).await;
 
     // Cover an edge case: the newest transaction before the slot's snapshot has aborted, so the
@@ -293,8 +293,8 @@ async fn a_slot_recreated_during_a_switch_loses_no_row(server: Server) {
     Reader::new(topics).read_until("both events", |all| deduplicated_texts(all).len() == 2);
 }
 
-/// The event is polled and parked while the slot is being created. Neither the slot nor a later
-/// poll reads it again, so every switch must keep the parked event.
+/// The event commits while the slot is being created, and is backfilled and parked. Neither the
+/// slot nor a later poll reads it again, so every switch must keep the parked event.
 async fn a_parked_event_outlives_every_switch(server: Server) {
     let fixture = Fixture::new(server, "switchparked").await;
     let database = &fixture.outbox.database;

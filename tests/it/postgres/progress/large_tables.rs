@@ -178,8 +178,8 @@ async fn a_larger_round_causes_no_more_scans(mut fixture: Fixture) -> ScenarioRe
 }
 
 /// Initializes polling, and drops the index on `xid` that `init` creates for it. This case occurs
-/// in practice: a relay that reads the WAL does not need that index, but polls its tables while it
-/// waits for a new slot to be created.
+/// in practice: a relay that reads the WAL does not need that index, and can switch to polling
+/// without another `init`.
 async fn poll_without_index(fixture: &mut Fixture) {
     fixture.set_source_option("mode", "table");
     fixture.admin_command(&["init"]);

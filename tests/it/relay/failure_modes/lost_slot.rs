@@ -28,7 +28,7 @@ async fn a_lost_slot_is_recovered_without_an_xid_column(server: Server) {
 }
 
 /// Loses the slot and recovers it while the application keeps writing. The relay is killed
-/// repeatedly while it creates the new slot. `extra_columns` completes an `ADD COLUMN` clause for
+/// repeatedly during its backfill. `extra_columns` completes an `ADD COLUMN` clause for
 /// the outbox.
 async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     let limits = [("max_slot_wal_keep_size", "1MB"), ("max_wal_size", "32MB")];
@@ -63,8 +63,8 @@ async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     );
     let [recover] = &code_spans(&refusal.fix)[..] else { panic!("{refusal:?}") };
     Relay::run_command_line(&settings, recover);
-    // After `recover`, a relay reads the missed rows from the table and switches to a new slot.
-    // Start and kill relays in each phase of that switch.
+    // After `recover`, a relay reads the missed rows from the table, and then streams the new slot.
+    // Start and kill relays in each of those phases.
     let kills = small_unless_soak(5, 12);
     kill_during_switch_to_slot(&settings, &mut reader, kills).await;
 

@@ -137,9 +137,9 @@ function timeLeft(page) {
  * @param {Page} page
  * @returns {Pick<Figure, "value" | "caveat">}
  */
-function explainMissingForecast({ lines, source, backfill }) {
+function explainMissingForecast({ lines, source }) {
   const line = lines.find(({ label }) => label === "time left");
-  if (!line) return backfill ? { value: "No slot yet", caveat: { text: "it is created after the backfill", tone: "plain" } } : { value: null };
+  if (!line) return { value: null };
 
   const { text, tone } = line;
   const reason = /[:;] (.*)/.exec(text)?.[1];
