@@ -10,6 +10,9 @@ BEGIN
     IF NOT existed AND EXISTS (SELECT FROM pgoutbox.relay WHERE slot = $slot$) THEN
         RAISE EXCEPTION 'slot % is gone; run `pgoutbox check` for the recovery', $slot$;
     END IF;
+    IF NOT existed AND ($has_rows$) THEN
+        $demand_choice$;
+    END IF;
     PERFORM set_config('pgoutbox.began_at',
                        CASE WHEN existed THEN '' ELSE clock_timestamp()::text END, false);
     PERFORM set_config('pgoutbox.before',
@@ -21,6 +24,16 @@ SELECT format('SELECT pg_create_logical_replication_slot(%L, ''pgoutput''%s)', $
                    THEN ', failover => true' END)
 WHERE current_setting('pgoutbox.began_at', true) <> ''
 \gexec
+
+-- The slot lacks the rows that were committed while it was created.
+DO $pgoutbox$
+BEGIN
+    IF current_setting('pgoutbox.began_at', true) <> '' AND ($has_rows$) THEN
+        PERFORM pg_drop_replication_slot($slot$);
+        $demand_choice$;
+    END IF;
+END
+$pgoutbox$;
 
 -- Record the slot in the relay state.
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at,

@@ -1,5 +1,5 @@
 
--- Store the initial polling position. Existing rows are treated as sent. An existing position is kept.
+-- Store the initial polling position, unless that would skip rows. An existing position is kept.
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at,
                             published_from, published_to, published_at, polled)
 SELECT $slot$,
@@ -7,4 +7,5 @@ SELECT $slot$,
        1, '0/0', now(), pg_current_snapshot(), pg_current_snapshot(), now(),
        json_build_object('lsn', '0/0', 'rows', 0)
 FROM pg_control_system()
+WHERE NOT ($has_rows$)
 ON CONFLICT DO NOTHING;

@@ -47,7 +47,7 @@ async fn init_relay(bench: &Bench, table: &str) -> (Settings, Topics) {
     let settings = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
     let (settings, topics) = drain::with_new_topic(bench, &settings, &workload.slot).await;
     let settings = settings.with("source.postgres.receipts", "on");
-    Relay::run_command_line(&settings, "pgoutbox init");
+    Relay::run_command_line(&settings, "pgoutbox init --existing skip");
     (settings, topics)
 }
 

@@ -88,7 +88,7 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     let sql = database.sql();
     // The relay's role is named after the database.
     let role = database.name();
-    Relay::init(&settings, &database.admin_url());
+    Relay::init_skipping_rows(&settings, &database.admin_url());
     // Give the planner statistics for the tables that `init` has just created.
     sql.run("ANALYZE").await;
     let mut relay = Relay::streaming(&settings).await;

@@ -14,6 +14,8 @@ pub mod inbox;
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 pub(super) use self::database::{PendingStep, prepare_pending_shards};
 use super::connection::admin_settings;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
@@ -44,18 +46,28 @@ pub struct InitOptions {
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
     /// Whether to send the rows that the tables already have. `None` leaves the decision to
-    /// [`InitObserver::confirm_backfill`].
+    /// [`InitObserver::choose_backfill`], if there are any.
     pub backfill: Option<bool>,
     /// SQL condition that selects the rows to backfill.
     pub existing_where: Option<String>,
-    /// Whether to skip the countdown that lets the operator cancel a destructive change, and
-    /// [`InitObserver::confirm_despite_warning`]. `--yes` sets this.
-    pub skips_countdown: bool,
+    /// Whether the operator agrees to risky changes in advance, with `--yes`. That replaces the
+    /// countdown before a destructive change, and [`InitObserver::confirm_despite_warning`].
+    pub has_consent: bool,
     /// Whether an operator ran the command and reads its output, unlike with an unattended `run
     /// --init`.
     pub is_manual: bool,
     /// Reports only changes and warnings.
     pub is_brief: bool,
+}
+
+/// The operator's answer to a question. It is an error if nobody answers. The answer is awaited, so
+/// that a signal can stop `run --init` while the question is open.
+pub type PendingAnswer = oneshot::Receiver<bool>;
+
+/// Returns the outcome of a question that nobody can be asked.
+pub fn no_answer() -> PendingAnswer {
+    let (_sender, answer) = oneshot::channel();
+    answer
 }
 
 /// Receives the progress of [`apply`], and answers its questions.
@@ -73,14 +85,15 @@ pub trait InitObserver {
         self.report("warning", warning)
     }
 
-    /// Decides whether to continue after the warning that was just reported. An unattended command
-    /// always does.
-    fn confirm_despite_warning(&mut self, _question: &str) -> bool {
-        true
+    /// Asks whether to continue after the warning that was just reported.
+    fn confirm_despite_warning(&mut self, _question: &str) -> PendingAnswer {
+        no_answer()
     }
 
-    /// Decides whether to backfill the existing rows that `rows` describes.
-    fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure>;
+    /// Asks whether to backfill the existing rows that `rows` describes.
+    fn choose_backfill(&mut self, _rows: &str) -> Result<PendingAnswer, Failure> {
+        Ok(no_answer())
+    }
 
     /// Decides whether to reset the rows whose status column has a value such as `RETRY`, which is
     /// neither the configured `unsent` nor the `sent` value. A reset sets them to `unsent`, so that
@@ -122,8 +135,9 @@ impl InitPlan<'_> {
     }
 
     fn script_options(&self) -> ScriptOptions {
-        let InitOptions { create_table, partitioned, notify, timeout, .. } = *self.options;
-        ScriptOptions { create_table, partitioned, notify, timeout }
+        let InitOptions { create_table, partitioned, notify, has_consent, timeout, .. } =
+            *self.options;
+        ScriptOptions { create_table, partitioned, notify, has_consent, timeout }
     }
 }
 
@@ -155,7 +169,7 @@ pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Resu
 }
 
 /// Repeats the choice about existing rows in a fix that recommends another `init`, which would
-/// otherwise skip the rows that the operator has asked for.
+/// otherwise lack that choice.
 fn keep_backfill_in_fix(failure: Failure, options: &InitOptions) -> Failure {
     let flags = existing_row_flags(options);
     match failure.known_fix().map(|fix| with_existing_flags(fix, &flags)) {

@@ -8,7 +8,7 @@
 
 mod ignored;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::admin_url::warn_of_other_server;
 use super::direct::{DirectArgs, DiscoveredSetup, Purpose};
 use super::prompt::{self, Answer};
 use super::{ConfigArgs, duration, output_failure, runtime};
-use crate::admin::init::{self, InitObserver, InitOptions, inbox};
+use crate::admin::init::{self, InitObserver, InitOptions, PendingAnswer, inbox};
 use crate::admin::validate;
 use crate::config::{Config, Secret, SourceConfig};
 use crate::postgres::client::Settings;
@@ -121,10 +121,12 @@ struct SetupArgs {
     /// Maximum time that slot creation waits for open transactions
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration, help_heading = SETUP)]
     timeout: Duration,
-    /// Do not wait 10 s, or ask whether to continue, after a warning at a terminal
+    /// Create tables even if they could stop a logical subscriber, and do not wait 10 s after a
+    /// warning
     #[arg(long, help_heading = SETUP)]
     yes: bool,
-    /// How to handle rows that exist before the relay first reads a table
+    /// How to handle rows that exist before the relay first reads a table; required if there are
+    /// any, except at a terminal
     #[arg(long, value_name = "WHAT", help_heading = ROWS)]
     existing: Option<ExistingRowsAction>,
     /// SQL condition that selects the rows to backfill [default: rows that are unsent according to
@@ -145,9 +147,8 @@ impl SetupArgs {
             timeout: self.timeout,
             backfill: self.existing.map(|existing| existing == ExistingRowsAction::Send),
             existing_where: self.existing_where,
-            skips_countdown: self.yes,
-            // An operator has run this command and can be asked questions, unlike with an
-            // unattended `run --init`.
+            has_consent: self.yes,
+            // An operator reads this command's output, unlike that of `run --init`.
             is_manual: true,
             // Report every step, not only the changes and warnings.
             is_brief: false,
@@ -246,7 +247,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         let runtime = runtime()?;
         if let Some(config) = config.postgres() {
             let url = options.url.as_ref();
-            runtime.block_on(warn_of_other_server(&config, url, options.skips_countdown));
+            runtime.block_on(warn_of_other_server(&config, url, options.has_consent));
         }
         runtime.block_on(init(&config, &options, &mut ConsoleObserver(&mut out)))?;
     }
@@ -294,34 +295,39 @@ impl InitObserver for ConsoleObserver<'_> {
         Ok(())
     }
 
-    fn confirm_despite_warning(&mut self, question: &str) -> bool {
-        !prompt::can_ask(&io::stdout())
-            || prompt::ask(io::stdout(), question, Answer::No) == Answer::Yes
+    fn confirm_despite_warning(&mut self, question: &str) -> PendingAnswer {
+        prompt::ask_in_background(io::stdout(), question, Some(Answer::No))
     }
 
-    fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure> {
-        let found = format!("{rows}, written before this relay was set up");
-        self.confirm(&found, "Backfill them before sending new events?")
+    fn choose_backfill(&mut self, rows: &str) -> Result<PendingAnswer, Failure> {
+        ask_about_existing_rows(io::stdout(), rows)
     }
 
     /// Asks whether to reset and send the rows that `rows` describes. Their status column has a
     /// value, such as `RETRY`, that is neither the configured `unsent` value nor the `sent`
     /// value.
     fn confirm_reset(&mut self, rows: &str) -> Result<bool, Failure> {
-        self.confirm(rows, "Set them to the `unsent` value, and send all unsent rows?")
-    }
-}
-
-impl ConsoleObserver<'_> {
-    /// Reports what was `found`, and asks a question whose default is no. Without a terminal, it
-    /// only returns `false`.
-    fn confirm(&mut self, found: &str, question: &str) -> Result<bool, Failure> {
         if !prompt::can_ask(&io::stdout()) {
             return Ok(false);
         }
-        self.report("found", found)?;
+        self.report("found", rows)?;
+        let question = "Set them to the `unsent` value, and send all unsent rows?";
         Ok(prompt::ask(io::stdout(), question, Answer::No) == Answer::Yes)
     }
+}
+
+/// Asks on `output`, if that is a terminal, whether to backfill the rows that `rows` describes. The
+/// question has no default, because either answer can do harm.
+pub(super) fn ask_about_existing_rows(
+    mut output: impl Write + IsTerminal + Send + 'static,
+    rows: &str,
+) -> Result<PendingAnswer, Failure> {
+    if prompt::can_ask(&output) {
+        let found = format!("{rows}, written before this relay was set up");
+        ConsoleObserver(&mut output).report("found", &found)?;
+    }
+    let question = "Backfill them before sending new events? If not, they are never sent.";
+    Ok(prompt::ask_in_background(output, question, /* default */ None))
 }
 
 fn write(out: &mut dyn Write, text: &str) -> Result<(), Failure> {

@@ -2,15 +2,18 @@
 //!
 //! Every command uses these functions, so that all questions accept the same answers.
 //!
-//! Do not add a question to an existing command. A user's script that runs under a pseudo-terminal
-//! looks like a person, and would wait for the answer forever. Use [`warn_and_count_down`] instead,
-//! which continues without an answer. The exception is a step that would break another system, as
-//! when `init` would stop a logical subscriber.
+//! Add a question to an existing command only where the command would otherwise fail, because it
+//! could lose events or break another system. A user's script that runs under a pseudo-terminal
+//! looks like a person, and would wait for the answer forever. Elsewhere, use
+//! [`warn_and_count_down`], which continues without an answer.
 
 use std::io::{self, BufRead, IsTerminal, Write};
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
+use crate::admin::init::{PendingAnswer, no_answer};
 use crate::primitives::terminal::escape_lines;
 
 /// How long a person has to read a warning and press Ctrl-C.
@@ -36,31 +39,56 @@ pub(super) fn ask(mut output: impl Write + IsTerminal, question: &str, default: 
     if !can_ask(&output) {
         return Answer::No;
     }
-    read_answer(&mut io::stdin().lock(), &mut output, question, default).unwrap_or(Answer::No)
+    let answer = read_answer(&mut io::stdin().lock(), &mut output, question, Some(default));
+    answer.ok().flatten().unwrap_or(Answer::No)
 }
 
-/// Repeats the question until the answer is y, yes, n, no or empty, in any letter case.
+/// Asks a yes-or-no question on `output` from another thread, so that the caller can still handle
+/// signals. Without a terminal, and at the end of the input, there is no answer.
+pub(super) fn ask_in_background(
+    mut output: impl Write + IsTerminal + Send + 'static,
+    question: &str,
+    default: Option<Answer>,
+) -> PendingAnswer {
+    if !can_ask(&output) {
+        return no_answer();
+    }
+    let question = question.to_owned();
+    let (sender, pending_answer) = oneshot::channel();
+    thread::spawn(move || {
+        let answer = read_answer(&mut io::stdin().lock(), &mut output, &question, default);
+        if let Ok(Some(answer)) = answer {
+            // Sending fails only if the command has been stopped meanwhile.
+            sender.send(answer == Answer::Yes).ok();
+        }
+    });
+    pending_answer
+}
+
+/// Repeats the question until the answer is y, yes, n or no, in any letter case. An empty line
+/// selects `default`, if there is one. Returns `None` at the end of the input.
 fn read_answer(
     input: &mut impl BufRead,
     output: &mut impl Write,
     question: &str,
-    default: Answer,
-) -> io::Result<Answer> {
+    default: Option<Answer>,
+) -> io::Result<Option<Answer>> {
     let choices = match default {
-        Answer::Yes => "[Y/n]",
-        Answer::No => "[y/N]",
+        Some(Answer::Yes) => "[Y/n]",
+        Some(Answer::No) => "[y/N]",
+        None => "[y/n]",
     };
     write!(output, "{} {choices} ", escape_lines(question))?;
     loop {
         output.flush()?;
         let mut line = Vec::new();
         if input.read_until(b'\n', &mut line)? == 0 {
-            return Ok(Answer::No);
+            return Ok(None);
         }
         match line.trim_ascii().to_ascii_lowercase().as_slice() {
-            b"" => return Ok(default),
-            b"y" | b"yes" => return Ok(Answer::Yes),
-            b"n" | b"no" => return Ok(Answer::No),
+            b"" if default.is_some() => return Ok(default),
+            b"y" | b"yes" => return Ok(Some(Answer::Yes)),
+            b"n" | b"no" => return Ok(Some(Answer::No)),
             _ => write!(output, "Please answer yes or no. {choices} ")?,
         }
     }
@@ -94,38 +122,48 @@ mod tests {
 
     /// Asks a question with `typed` as the input. Returns the answer and everything that was
     /// printed.
-    fn answer(typed: &str, default: Answer) -> (Answer, String) {
+    fn answer(typed: &str, default: Option<Answer>) -> (Option<Answer>, String) {
         let mut screen = Vec::new();
         let answer = read_answer(&mut typed.as_bytes(), &mut screen, "Send?", default).unwrap();
         (answer, String::from_utf8(screen).unwrap())
     }
 
+    const YES: Option<Answer> = Some(Answer::Yes);
+    const NO: Option<Answer> = Some(Answer::No);
+
     #[test]
     fn yes_and_no_are_accepted_in_any_letter_case() {
         for typed in ["y\n", "Y\n", "yes\n", " YES \r\n"] {
-            assert_eq!(answer(typed, Answer::No).0, Answer::Yes, "{typed:?}");
+            assert_eq!(answer(typed, NO).0, YES, "{typed:?}");
         }
         for typed in ["n\n", "N\n", "no\n", "No\n"] {
-            assert_eq!(answer(typed, Answer::Yes).0, Answer::No, "{typed:?}");
+            assert_eq!(answer(typed, YES).0, NO, "{typed:?}");
         }
     }
 
     #[test]
     fn an_empty_line_selects_the_default() {
-        assert_eq!(answer("\n", Answer::Yes), (Answer::Yes, "Send? [Y/n] ".to_owned()));
-        assert_eq!(answer("\n", Answer::No), (Answer::No, "Send? [y/N] ".to_owned()));
+        assert_eq!(answer("\n", YES), (YES, "Send? [Y/n] ".to_owned()));
+        assert_eq!(answer("\n", NO), (NO, "Send? [y/N] ".to_owned()));
+    }
+
+    #[test]
+    fn an_empty_line_repeats_a_question_without_a_default() {
+        let (answer, screen) = answer("\nyes\n", /* default */ None);
+        assert_eq!(answer, YES);
+        assert_eq!(screen.matches("[y/n]").count(), 2, "{screen}");
     }
 
     #[test]
     fn any_other_answer_repeats_the_question() {
-        let (answer, screen) = answer("stop\nyep\nno\n", Answer::Yes);
-        assert_eq!(answer, Answer::No);
+        let (answer, screen) = answer("stop\nyep\nno\n", YES);
+        assert_eq!(answer, NO);
         assert_eq!(screen.matches("[Y/n]").count(), 3, "{screen}");
     }
 
     #[test]
-    fn the_end_of_the_input_is_not_consent() {
-        assert_eq!(answer("", Answer::Yes).0, Answer::No);
-        assert_eq!(answer("what?\n", Answer::Yes).0, Answer::No);
+    fn the_end_of_the_input_is_no_answer() {
+        assert_eq!(answer("", YES).0, None);
+        assert_eq!(answer("what?\n", YES).0, None);
     }
 }

@@ -110,8 +110,7 @@ impl ReshardArgs {
 }
 
 /// Prints the steps of a reshard. It is an [`InitObserver`] because the new shards are set up by
-/// the code of `init`. It never prompts: if that code asks whether to send a table's existing rows,
-/// the answer is yes.
+/// the code of `init`.
 struct ReshardObserver<'a> {
     console: ConsoleObserver<'a>,
 }
@@ -119,9 +118,5 @@ struct ReshardObserver<'a> {
 impl InitObserver for ReshardObserver<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
         self.console.report(verb, what)
-    }
-
-    fn confirm_backfill(&mut self, _: &str) -> Result<bool, Failure> {
-        Ok(true)
     }
 }

@@ -16,8 +16,9 @@ use tracing::{info, warn};
 
 use super::direct::{self, DirectArgs, DiscoveredSetup, Purpose};
 use super::init::{self, ConsoleObserver, ExistingRowsAction};
-use super::{ConfigArgs, prompt, runtime};
-use crate::admin::init::{InitObserver, InitOptions, SkipNotice};
+use super::prompt::{self, Answer};
+use super::{ConfigArgs, runtime};
+use crate::admin::init::{InitObserver, InitOptions, PendingAnswer, SkipNotice};
 use crate::admin::trial::{TrialEffect, TrialPlan, create_missing_table};
 use crate::config::{Config, Secret};
 use crate::primitives::advice;
@@ -79,8 +80,9 @@ pub(super) struct RunArgs {
     /// first reads a table
     #[arg(long, value_name = "WHAT", requires = "prepared", hide_possible_values = true)]
     existing: Option<ExistingRowsAction>,
-    /// With `--url`, do not wait 10 s after a warning on a terminal
-    #[arg(long, requires = "url")]
+    /// With `--init` or `--url`, create tables even if they could stop a logical subscriber, and
+    /// do not wait 10 s after a warning
+    #[arg(long, requires = "prepared")]
     yes: bool,
     /// Skip this event if it is undeliverable; repeatable. Deprecated: use `pgoutbox parked skip`
     #[arg(long, value_name = "ID")]
@@ -124,7 +126,10 @@ fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> 
         direct::require_slot_for_backfill(source, arguments.existing)?;
     }
 
-    let setup = arguments.init.then(|| init_options(arguments.create_table, arguments.existing));
+    let setup = arguments.init.then(|| InitOptions {
+        has_consent: arguments.yes,
+        ..init_options(arguments.create_table, arguments.existing)
+    });
     let options = Options { awaits_recovery: read_stay_halted()?, ..options };
     let trial = None;
     start(config, options, setup, trial)
@@ -173,7 +178,7 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
         // A trial may use a publication that another relay also reads. `is_brief` limits the output
         // to changes and warnings.
         let setup = init_options(create_table, existing);
-        Some(InitOptions { share_publication: true, is_brief: true, ..setup })
+        Some(InitOptions { share_publication: true, is_brief: true, has_consent: yes, ..setup })
     };
     drop(planning_runtime);
 
@@ -321,9 +326,11 @@ impl InitObserver for InitLog<'_> {
         Ok(())
     }
 
-    /// Declines the backfill of the existing rows. It does not ask, because `run` may be
-    /// unattended. `--existing send` requests that backfill.
-    fn confirm_backfill(&mut self, _rows: &str) -> Result<bool, Failure> {
-        Ok(false)
+    fn confirm_despite_warning(&mut self, question: &str) -> PendingAnswer {
+        prompt::ask_in_background(io::stderr(), question, Some(Answer::No))
+    }
+
+    fn choose_backfill(&mut self, rows: &str) -> Result<PendingAnswer, Failure> {
+        init::ask_about_existing_rows(io::stderr(), rows)
     }
 }

@@ -24,7 +24,7 @@
 //! | `slot` | Checks the slot and the stored state in WAL mode |
 //! | `polling` | Checks the privileges, indexes, ordering and stored state that polling needs |
 //! | `publication_need` | Determines whether a trial must create or extend its publication, and whether it may |
-//! | `added_tables` | Keeps a fix from skipping the rows of a table that is new to the configuration |
+//! | `added_tables` | Completes the fixes that recommend `init` while a table is new to the configuration |
 
 pub mod danger;
 pub mod recovery;

@@ -54,8 +54,8 @@ resources:
   requests: {cpu: 50m, memory: 32Mi}
   limits: {memory: 512Mi}
 
-# Runs `pgoutbox init` before each install and upgrade. Without `--existing send`, it skips the rows
-# that a table already has. `backoffLimit` is the number of retries.
+# Runs `pgoutbox init` before each install and upgrade. If a table that is new to the relay has rows,
+# `args` needs `--existing` with `send` or `skip`. `backoffLimit` is the number of retries.
 init:
   enabled: false
   # For example: [--create-table, --existing, send, --url, $(ADMIN_URL)]

@@ -123,8 +123,8 @@ async fn check_due_times(context: &Context<'_>) -> Result<Vec<Finding>, Failure>
 
 /// Warns if `init` could stop a logical subscriber of this database.
 async fn check_subscribers(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let warning = subscribers::warning(context.session, &context.config.source).await?;
-    Ok(Vec::from_iter(warning))
+    let risk = subscribers::state_risk(context.session, &context.config.source).await?;
+    Ok(Vec::from_iter(risk.map(|risk| risk.warning)))
 }
 
 /// Runs `check` and appends its findings. If it fails or times out, appends a warning that

@@ -9,6 +9,7 @@
 //!
 //! | Module | Steps |
 //! |---|---|
+//! | `consent` | Asks the operator, or fails, before anything is changed |
 //! | `state`, `receipts`, `schedule` | Create the tables for the relay's state, for receipts, and for scheduled events |
 //! | `register` | Creates a relay's stored state and its slot, and adds newly configured tables to that state |
 //! | `previous_slot` | Keeps the backlog of the connector that a new relay replaces, by copying its slot or waiting for it |
@@ -23,6 +24,7 @@ mod receipts;
 mod schedule;
 mod polling;
 mod existing;
+mod consent;
 mod ownership;
 mod register;
 mod previous_slot;
@@ -42,6 +44,7 @@ use crate::postgres::preflight;
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::replication::slot;
 use crate::postgres::setup::TRIAL_COMMENT;
 use crate::postgres::setup::live::{self, RelayRole};
 use crate::postgres::setup::statements::{grants, outbox_grant, schema_grant};
@@ -93,7 +96,9 @@ pub(super) async fn run_steps(
     }
 
     init.check_previous_slot().await?;
-    init.warn_of_subscribers().await?;
+    init.require_prepared_subscribers().await?;
+    init.require_backfill_choice(&stored_shards).await?;
+
     init.ensure_outbox_tables().await?;
     if options.create_table {
         // Verify again, because the column that assigns rows to shards could not be checked while
@@ -137,8 +142,7 @@ pub(super) async fn run_steps(
     }
 
     match &config.source.slot {
-        Some(_) if config.source.sharding.has_multiple_shards() => init.ensure_shards().await?,
-        Some(name) => init.ensure_slot(name).await?,
+        Some(name) => init.ensure_permanent_slots(name).await?,
         None => {
             init.report(
                 "deferred",
@@ -171,8 +175,7 @@ struct Init<'a> {
     admin: &'a Settings,
     options: &'a InitOptions,
     observer: &'a mut dyn InitObserver,
-    /// Whether existing rows are backfilled, or `None` until that is decided. All shards share it,
-    /// so the operator is asked once.
+    /// Whether existing rows are backfilled, or `None` if nobody was asked. All shards share it.
     backfill_choice: &'a Cell<Option<bool>>,
 }
 
@@ -351,6 +354,32 @@ impl Init<'_> {
             Some(failure) => Err(failure),
             None => Ok(()),
         }
+    }
+
+    /// Sets up the slot `name`, or those of all shards. Warns if that creates a slot which can fill
+    /// the disk, because a relay that is not running cannot report it.
+    async fn ensure_permanent_slots(&mut self, name: &str) -> Result<(), Failure> {
+        let Context { config, session, .. } = self.context;
+        let had_slot = slot::describe(session, name).await?.is_some();
+        let result = if config.source.sharding.has_multiple_shards() {
+            self.ensure_shards().await
+        } else {
+            self.ensure_slot(name).await
+        };
+
+        // A step that has failed may still have created the slot. Under `run --init`, the relay
+        // logs the warning itself.
+        let is_new_slot = !had_slot && matches!(slot::describe(session, name).await, Ok(Some(_)));
+        if is_new_slot
+            && self.options.is_manual
+            && let Some(warning) = preflight::server::check_wal_limit(session, name).await?
+        {
+            let mut findings = [warning];
+            preflight::adapt_fixes_to_provider(&mut findings, session).await;
+            let [warning] = &findings;
+            self.warn(warning)?;
+        }
+        result
     }
 
     /// Fails if a new relay would use another relay's publication without `--share-publication`,

@@ -1,7 +1,7 @@
-//! Keeps a fix from skipping the rows of a table that is new to the configuration.
+//! Completes the fixes that recommend `init` while a table is new to the configuration.
 //!
 //! A relay sends such a table from its first row, and `check` announces that backfill. Plain `init`
-//! would register the table with its existing rows skipped, whatever it was run for.
+//! would demand a choice about the table's existing rows, whatever it was run for.
 
 use super::Preflight;
 use crate::config::PostgresConfig;

@@ -45,7 +45,7 @@ pub async fn decide_start(
             SourceMode::Table => Failure::fixable(format!(
                 "`pgoutbox.relay` has no stored position for relay `{name}`"
             ))
-            .fix(format!("`{INIT} --url ADMIN` (existing rows are treated as processed)")),
+            .fix(format!("create it with `{INIT} --url ADMIN`")),
         };
         let failure = slot_typo::offer_correction(session, source, failure).await;
         return Ok(Decision::NotInitialized(failure));

@@ -38,7 +38,6 @@ SELECT current_setting('max_wal_senders')::bigint,
        (SELECT count(*) FROM pg_stat_replication),
        current_setting('max_replication_slots')::bigint,
        (SELECT count(*) FROM pg_replication_slots),
-       current_setting('max_slot_wal_keep_size') = '-1',
        coalesce(current_setting('idle_replication_slot_timeout', true), '0'),
        current_setting('synchronous_standby_names'),
        coalesce(current_setting('synchronized_standby_slots', true), ''),
@@ -143,7 +142,7 @@ pub async fn check_replication_settings(
     // Only a configured slot outlives the relay. Without one, the slot is temporary, and neither
     // `idle_replication_slot_timeout` nor `max_slot_wal_keep_size` matters.
     if let Some(name) = &config.source.slot {
-        let timeout: &str = row.get(5);
+        let timeout: &str = row.get(4);
         if timeout != "0" {
             let message =
                 format!("a relay that is stopped for longer than {timeout} loses its slot");
@@ -152,14 +151,11 @@ pub async fn check_replication_settings(
             let subject = "`idle_replication_slot_timeout`";
             findings.push(Finding::warning(subject, message).remedy(remedy));
         }
-        let retains_unlimited_wal: bool = row.get(4);
-        if retains_unlimited_wal {
-            findings.push(Danger::unlimited_wal(name).into());
-        }
+        findings.extend(check_wal_limit(session, name).await?);
     }
 
-    let synchronous_standby_names: &str = row.get(6);
-    let version: i32 = row.get(8);
+    let synchronous_standby_names: &str = row.get(5);
+    let version: i32 = row.get(7);
     findings.extend(check_synchronous_standby_names(
         synchronous_standby_names,
         &format!("pgoutbox:{}", config.name),
@@ -168,7 +164,7 @@ pub async fn check_replication_settings(
     findings.extend(check_streaming_support(&config.source, version));
 
     if slot.is_some_and(|slot| slot.failover) {
-        let synchronized_standby_slots: &str = row.get(7);
+        let synchronized_standby_slots: &str = row.get(6);
         let names = parse_identifier_list(synchronized_standby_slots);
         let mut listed_slots = Vec::new();
         let mut connected_names = Vec::new();
@@ -184,6 +180,14 @@ pub async fn check_replication_settings(
         }
     }
     Ok(findings)
+}
+
+/// Warns if the server retains unlimited WAL for the permanent slot `name`.
+pub async fn check_wal_limit(session: &SqlSession, name: &str) -> Result<Option<Finding>, Failure> {
+    let sql = "SELECT current_setting('max_slot_wal_keep_size') = '-1'";
+    let row = session.query_one("reading the server's settings", sql, &[]).await?;
+    let is_unlimited: bool = row.get(0);
+    Ok(is_unlimited.then(|| Danger::unlimited_wal(name).into()))
 }
 
 /// Returns an error if `origin: none` is configured, but the server is too old to filter by origin.

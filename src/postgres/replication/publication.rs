@@ -25,7 +25,7 @@ mod stranger;
 
 pub use coverage::{Coverage, coverage, missing_table_failure, renamed_table_fix};
 pub use family::Family;
-pub use patterns::{configured_tables, matching_tables};
+pub use patterns::{configured_tables, matching_tables, matching_tables_sql};
 pub use stranger::{StreamedTable, UnconfiguredTable, identify_unconfigured_table};
 
 use std::collections::HashMap;

@@ -7,7 +7,7 @@ use super::statements::{NOTIFY_FUNCTION_SQL, partition_functions_sql, table_sql,
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{CANCELED, Limits, SqlSession};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::table::{Catalog, Progress, Table};
 use crate::postgres::{preflight, store};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -39,6 +39,12 @@ GROUP BY root.oid";
 
 const MAY_UPDATE_COLUMN_SQL: &str =
     "SELECT has_column_privilege($1::text::name, $2::text::regclass, $3, 'UPDATE')";
+
+/// Tests whether an open transaction writes to one of the relations `$1`.
+const HAS_WRITER_SQL: &str = "\
+SELECT EXISTS (SELECT FROM pg_locks
+               WHERE locktype = 'relation' AND mode = 'RowExclusiveLock' AND relation = ANY ($1::text::oid[])
+                 AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))";
 
 const HAS_NOTIFY_FUNCTION_SQL: &str = "SELECT to_regprocedure('pgoutbox.notify()') IS NOT NULL";
 
@@ -151,6 +157,24 @@ pub async fn count_rows(
         Err(failure) if failure.error_code() == Some(CANCELED) => Ok(None),
         Err(failure) => Err(failure),
     }
+}
+
+/// Returns `false` only if no row of `table` has been committed since `cutoff`.
+pub async fn may_have_later_rows(
+    session: &SqlSession,
+    table: &Table,
+    cutoff: &Progress,
+) -> Result<bool, Failure> {
+    // A commit can be in the WAL long before it is visible, as when it waits for a synchronous
+    // standby. Its transaction keeps its locks until then, so they are read before the rows.
+    let oids: Vec<_> = table.member_oids.iter().chain([&table.oid]).map(u32::to_string).collect();
+    let relations = format!("{{{}}}", oids.join(","));
+    let row = session.query_one("listing a table's writers", HAS_WRITER_SQL, &[&relations]).await?;
+    let has_writer: bool = row.get(0);
+    if has_writer || !table.may_select() {
+        return Ok(true);
+    }
+    Ok(count_rows(session, table, &cutoff.unprocessed_sql(table)).await? != Some(0))
 }
 
 /// Reads how `table` is partitioned. A missing table counts as unpartitioned.

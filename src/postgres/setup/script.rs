@@ -8,6 +8,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::statements::{
     NOTIFY_FUNCTION_SQL, grants, partition_functions_sql, partition_grants, table_sql,
 };
+use super::subscribers;
 use crate::config::{BacklogHandling, Config, PostgresConfig, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::jobs::retention::PARTITION_DAYS_AHEAD;
@@ -22,8 +23,8 @@ use crate::postgres::store::receipts::schema;
 use crate::postgres::table::mark_grant_sql;
 
 /// Creates the slot and the relay's row in `pgoutbox.relay`. It refuses to do so before the
-/// publication exists, or to replace a lost slot. The steps that can fail come first, because a
-/// rollback does not remove a slot.
+/// publication exists, to replace a lost slot, or to skip existing rows. The steps that can fail
+/// come first, because a rollback does not remove a slot.
 ///
 /// The slot is created by a top-level statement. Inside a PL/pgSQL block, the server fails if it
 /// has to wait for other transactions ("snapshot reference … is not owned by resource owner").
@@ -31,6 +32,23 @@ const CREATE_SLOT_SQL: &str = include_str!("../../../migrations/0004_slot.sql");
 
 /// Creates the row in `pgoutbox.relay` of a polling relay, which has no slot.
 const REGISTER_POLLING_RELAY_SQL: &str = include_str!("../../../migrations/0006_polling.sql");
+
+/// Fails if the polling relay has no row in `pgoutbox.relay`, because its tables have rows.
+const REQUIRE_POLLING_RELAY_SQL: &str = "
+DO $pgoutbox$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pgoutbox.relay WHERE slot = $slot$) THEN
+        $demand_choice$;
+    END IF;
+END
+$pgoutbox$;
+";
+
+/// Ends a script that has found existing rows. The script cannot store a backfill, so it leaves the
+/// relay's state to `init`.
+const DEMAND_CHOICE_SQL: &str = "\
+RAISE EXCEPTION 'the outbox has rows that may be undelivered, so the relay has no position yet'
+        USING HINT = 'Finish the setup as the role of the relay: `pgoutbox init --existing send` sends them, and `pgoutbox init --existing skip` does not.'";
 
 /// PostgreSQL truncates longer identifiers.
 const MAX_IDENTIFIER_BYTES: usize = 63;
@@ -46,6 +64,8 @@ pub struct ScriptOptions {
     pub partitioned: bool,
     /// Whether to install the triggers that notify a polling relay of new rows.
     pub notify: bool,
+    /// Whether to create the state tables even if they could stop a logical subscriber.
+    pub has_consent: bool,
     /// How long the creation of the slot may wait for an open transaction.
     pub timeout: Duration,
 }
@@ -67,6 +87,9 @@ pub fn script(
          SET lock_timeout = '10s';\n\
          BEGIN;\n\n",
     );
+    if source.slot.is_some() && !options.has_consent {
+        script.push_str(&subscribers::guard_sql(source));
+    }
     if options.create_table {
         let tables = source.tables.iter();
         script.extend(tables.map(|table| table_sql(table, options.partitioned) + "\n"));
@@ -128,20 +151,48 @@ pub fn script(
     } else if let Some(slot) = &source.slot {
         // A timeout that is rounded down to zero would be disabled.
         let seconds = options.timeout.as_secs().max(1);
-        let publication = literal(&source.publication);
-        let sql = fill_template(
-            CREATE_SLOT_SQL,
-            &[
-                ("$slot$", &literal(slot)),
-                ("$publication$", &publication),
-                // The template's dollar quotes need a delimiter that does not occur in the
-                // publication's name.
-                ("$pgoutbox$", &dollar_quote(&publication)),
-            ],
-        );
+        let sql = fill_registration(CREATE_SLOT_SQL, source, slot);
         script.push_str(&format!("\nSET lock_timeout = '{seconds}s';\n{sql}"));
     }
     script
+}
+
+/// Fills in the placeholders of a `template` that registers the relay `name`.
+fn fill_registration(template: &str, source: &PostgresConfig, name: &str) -> String {
+    let publication = literal(&source.publication);
+    let has_rows = has_rows_sql(source);
+    // The template's dollar quotes need a delimiter that occurs in none of the configured names.
+    let quote = dollar_quote(&format!("{publication}{has_rows}"));
+    fill_template(
+        template,
+        &[
+            ("$slot$", &literal(name)),
+            ("$publication$", &publication),
+            ("$has_rows$", &has_rows),
+            ("$demand_choice$", DEMAND_CHOICE_SQL),
+            ("$pgoutbox$", &quote),
+        ],
+    )
+}
+
+/// Returns an SQL condition that holds if a configured table may have a row.
+fn has_rows_sql(source: &PostgresConfig) -> String {
+    let mut conditions = Vec::new();
+    for table in &source.tables {
+        conditions.push(format!("EXISTS (SELECT FROM {})", qualified(table)));
+    }
+    // The script cannot name the tables that match a pattern, so it tests whether one has data
+    // pages or partitions. `OFFSET 0` keeps that test away from all other tables.
+    for pattern in &source.patterns {
+        let (schema, table) = pattern.expressions();
+        conditions.push(format!(
+            "EXISTS (SELECT FROM ({} OFFSET 0) AS matching, \
+             to_regclass(format('%I.%I', matching.schema, matching.table)) AS relation \
+             WHERE pg_relation_size(relation) > 0 OR relation IN (SELECT inhparent FROM pg_inherits))",
+            publication::matching_tables_sql(schema, table)
+        ));
+    }
+    if conditions.is_empty() { "false".to_owned() } else { conditions.join(" OR ") }
 }
 
 /// Returns a block that creates the publication, without row filters, unless it exists.
@@ -177,8 +228,8 @@ fn polling_setup_sql(
 
     // A polling relay has no slot, but the setting `slot` still names its stored state and its
     // triggers.
-    let name = literal(source.slot.as_deref().unwrap_or_default());
-    script.push_str(&REGISTER_POLLING_RELAY_SQL.replace("$slot$", &name));
+    let name = source.slot.as_deref().unwrap_or_default();
+    script.push_str(&fill_registration(REGISTER_POLLING_RELAY_SQL, source, name));
     script.push_str(
         "\nCOMMIT;\n\n\
          -- A short lock timeout keeps writers from queueing. If it expires, run the script again.\n\
@@ -186,7 +237,7 @@ fn polling_setup_sql(
 );
 
     if options.notify {
-        let trigger = WakeupTrigger::of(source.slot.as_deref().unwrap_or_default());
+        let trigger = WakeupTrigger::of(name);
         script.push_str(&format!(
             "\n-- With these triggers, PREPARE TRANSACTION fails for transactions that write an event.\n{NOTIFY_FUNCTION_SQL}"
         ));
@@ -213,6 +264,7 @@ fn polling_setup_sql(
         format!("CREATE INDEX{concurrently} IF NOT EXISTS {name} ON {table} (xid, seq);\n")
     };
     script.extend(source.tables.iter().map(index));
+    script.push_str(&fill_registration(REQUIRE_POLLING_RELAY_SQL, source, name));
     script
 }
 

@@ -39,7 +39,8 @@ pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
     let use_old = false;
     let upgraded = walk.deploy_binary(use_old)?;
     if upgraded && walk.rng.random() {
-        walk.run_interruptible_command(relay, &["init"])?;
+        // The slots of other relays look like subscribers of a publication `FOR ALL TABLES`.
+        walk.run_interruptible_command(relay, &["init", "--yes"])?;
     }
     Ok(upgraded)
 }

@@ -84,7 +84,7 @@ async fn every_command_is_harmless(server: Server) {
     };
 
     // `init` builds the polling index on each of the four tables.
-    application.run(&polled, "init").await;
+    application.run(&polled, "init --existing skip").await;
     let indexes = "SELECT count(*) FROM pg_index WHERE indisvalid AND pg_get_indexdef(indexrelid) LIKE '%(xid, seq)'";
     assert_eq!(application.writer.value(indexes).await.unwrap(), "4");
     application.run(&polled, "init --notify").await;

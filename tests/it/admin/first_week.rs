@@ -58,7 +58,7 @@ async fn run_case(
     apply: impl AsyncFnOnce(&mut Deployment, Fix),
 ) {
     mistake(&mut deployment).await;
-    // The first `init` counts the rows that it finds as sent, so a new outbox stays empty.
+    // The first `init` would demand a choice about existing rows, so a new outbox stays empty.
     if deployment.is_initialized {
         deployment.commit_events(&EARLY_AGGREGATES).await;
     }

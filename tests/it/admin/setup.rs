@@ -4,6 +4,7 @@
 //! The tests are in the submodules. This file has the functions that run those commands and inspect
 //! their output.
 //!
+//! - `existing_rows` covers the choice that `init` demands about the rows of a table.
 //! - `leftovers` covers the privileges and objects that `drop` leaves behind.
 //! - `mistakes` covers the safeguards against operator mistakes, such as a command that is aimed at
 //!   the wrong relay.
@@ -11,7 +12,7 @@
 //! - `parked_readers` covers the warning about roles that can read another relay's parked events.
 //! - `previous_slot` covers the backlog of a Debezium connector whose slot is not adopted.
 //! - `refusal` covers the servers, roles and slots that the commands refuse as unsuitable.
-//! - `subscribers` covers the warning about logical subscribers that lack the relay's tables.
+//! - `subscribers` covers the protection of logical subscribers that lack the relay's tables.
 
 use std::process::Output;
 
@@ -26,6 +27,7 @@ mod drop;
 mod leftovers;
 mod mistakes;
 mod init;
+mod existing_rows;
 mod interrupted_init;
 mod parked_readers;
 mod previous_slot;

@@ -12,7 +12,7 @@ in_fast_suite!(existing_rows_are_sent_once);
 on_postgres!(
     existing_rows_come_first_under_load,
     only_rows_that_a_previous_poller_has_not_sent_are_backfilled,
-    existing_rows_are_skipped_by_default,
+    existing_rows_are_skipped_on_request,
     existing_rows_are_sent_in_physical_order_without_an_order_column
 );
 
@@ -132,10 +132,10 @@ async fn only_rows_that_a_previous_poller_has_not_sent_are_backfilled(server: Se
     }
 }
 
-async fn existing_rows_are_skipped_by_default(server: Server) {
+async fn existing_rows_are_skipped_on_request(server: Server) {
     let fixture = Fixture::new(server, SEQ_AND_XID_COLUMNS).await;
     fixture.insert(1..=2).await;
-    let stdout = fixture.init(&[]);
+    let stdout = fixture.init(&["--existing", "skip"]);
     assert!(
         stdout.contains("skipped  2 rows of public.outbox: treated as already sent"),
         "{stdout}"

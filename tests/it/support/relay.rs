@@ -133,6 +133,12 @@ impl Relay {
         assert!(output.status.success(), "init: {}", combined_output(&output));
     }
 
+    /// Like [`Self::init`], for tables whose existing rows are not to be sent.
+    pub(crate) fn init_skipping_rows(settings: &Settings, admin_url: &str) {
+        let output = Self::command(settings, "init", &["--url", admin_url, "--existing", "skip"]);
+        assert!(output.status.success(), "init: {}", combined_output(&output));
+    }
+
     /// Runs `pgoutbox COMMAND -c FILE ARGUMENTS` to completion.
     pub(crate) fn command(settings: &Settings, command: &str, arguments: &[&str]) -> Output {
         let file = ConfigFile::new(settings);

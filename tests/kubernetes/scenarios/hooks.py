@@ -18,21 +18,15 @@ def write_rows_before_the_install(world):
 
 def test_existing_rows_are_sent(world):
     write_rows_before_the_install(world)
-    assert "skips" not in world.helm("install")
+    world.helm("install")
     world.verify(may_repeat=True)
 
 
-def test_the_notes_say_how_to_send_skipped_rows(world):
+def test_existing_rows_fail_an_install_that_makes_no_choice(world):
     write_rows_before_the_install(world)
-    world.traffic.stop()
-    notes = world.helm("install", init={"enabled": True, "args": AS_ADMIN}).split("NOTES:")[1]
-    assert "skips" in notes
-    assert "skipped" in world.namespace.kubectl("logs", "job/pgoutbox-init")
-    world.namespace.pgoutbox(world.namespace.wait_for_pod("streaming"), "wait")
+    result = world.try_helm("install", init={"enabled": True, "args": AS_ADMIN})
+    assert result.returncode and "--existing send" in result.stdout, result.stdout
     assert not world.webhook.arrivals
-
-    world.shell.run(*bash(re.search(r"(?m)kubectl .* recover --all$", notes)[0]))
-    world.verify()
 
 
 def test_a_failed_hook_ends_the_install_with_its_reason(world):

@@ -1,7 +1,7 @@
 //! Decides whether a relay backfills or skips the existing rows of its tables.
 //!
-//! `init` calls this for a new relay and for added tables. It counts the rows, asks the operator if
-//! necessary, and adds the choice to the stored state.
+//! `init` calls this for a new relay and for added tables. It counts the rows, and adds the
+//! operator's choice to the stored state. Without a choice, no row is skipped that may be unsent.
 //!
 //! A status column can be configured with two values: `unsent` for a new row, and `sent` for a
 //! marked one. An application may have left rows with a third value, such as `RETRY`. To *reset*
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::client::functions;
+use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live;
 use crate::postgres::state::{Pin, Repair, Selection, State, TableEntry};
 use crate::postgres::store::{SkipNotice, SkippedRows};
@@ -33,8 +34,9 @@ pub(super) struct ExistingRows {
     /// The server's time just before `cutoff` was taken.
     pub(super) cutoff_time: Option<String>,
     pub(super) should_backfill: bool,
-    /// Whether any table has rows that a backfill would send, or could not be counted.
-    pub(super) has_rows: bool,
+    /// Whether the operator has chosen to skip the existing rows. Otherwise a `cutoff` without a
+    /// backfill covers no row that may be unsent, and every later row must be sent.
+    pub(super) is_skip_chosen: bool,
     /// Each table with the SQL condition for the rows to backfill, or `None` if its status column
     /// alone decides.
     tables: Vec<(Arc<Table>, Option<String>)>,
@@ -152,36 +154,30 @@ impl Init<'_> {
                 existing.tables.push((table, None));
                 continue;
             }
-            let unsent_condition = StatusColumn::of(&table)?.map(|mark| mark.is_unmarked_sql());
-            let condition = self
-                .options
-                .existing_where
-                .clone()
-                .or(unsent_condition)
-                .unwrap_or_else(|| "true".to_owned());
-            let rows = if table.may_select() {
+            if table.may_select() {
                 let known_leftovers = &[];
                 if let Some(leftovers) = Leftovers::read(session, &table, known_leftovers).await? {
                     existing.leftovers.insert(table.oid, leftovers);
                 }
-                live::count_rows(session, &table, &condition).await?
-            } else {
-                None
-            };
+            }
+            let condition = self.backfill_condition(&table)?;
+            let rows = self.count_existing_rows(&table).await?;
             if rows != Some(0) {
                 row_counts.push((Arc::clone(&table), rows));
             }
             existing.tables.push((table, Some(condition)));
         }
 
-        existing.has_rows = !row_counts.is_empty();
-        existing.should_backfill = if existing.has_rows {
-            self.choose_backfill(&row_counts, backfill)?
-        } else {
+        existing.is_skip_chosen = backfill.or(self.backfill_choice.get()) == Some(false);
+        if row_counts.is_empty() {
             // Empty tables get a backfill only if the operator has passed `--existing send`.
             // `backfill` is ignored, because `init` may have chosen that value itself.
-            self.options.backfill == Some(true)
-        };
+            existing.should_backfill = self.options.backfill == Some(true);
+        } else if !existing.is_skip_chosen {
+            existing.should_backfill = true;
+            let rows = describe_row_counts(row_counts.iter().map(|(it, rows)| (&it.name, *rows)));
+            self.report("backfill", &format!("{rows}: the relay sends them first"))?;
+        }
         for (table, rows) in &row_counts {
             let is_large = rows.is_none_or(|count| count >= MIN_ROWS_FOR_INDEX);
             if existing.should_backfill && table.may_select() && is_large {
@@ -205,6 +201,41 @@ impl Init<'_> {
             }
         }
         Ok(existing)
+    }
+
+    /// Returns the SQL condition for the existing rows of `table` that a backfill would send.
+    fn backfill_condition(&self, table: &Table) -> Result<String, Failure> {
+        let unsent_condition = StatusColumn::of(table)?.map(|mark| mark.is_unmarked_sql());
+        let condition = self.options.existing_where.clone().or(unsent_condition);
+        Ok(condition.unwrap_or_else(|| "true".to_owned()))
+    }
+
+    /// Counts the rows that a backfill of `table` would send. Returns `None` if the table is
+    /// unreadable or counting times out.
+    pub(super) async fn count_existing_rows(&self, table: &Table) -> Result<Option<u64>, Failure> {
+        if !table.may_select() {
+            return Ok(None);
+        }
+        live::count_rows(self.context.session, table, &self.backfill_condition(table)?).await
+    }
+
+    /// Whether a relay that planned no backfill needs one for rows that precede its new slot.
+    /// Call it outside a transaction, which a failed count would abort.
+    pub(super) async fn has_rows_before_slot(
+        &self,
+        existing: &ExistingRows,
+    ) -> Result<bool, Failure> {
+        if existing.is_skip_chosen {
+            return Ok(false);
+        }
+        // The tables had no rows to send at the cutoff, but the slot lacks those that were
+        // committed while it was created.
+        for (table, _) in &existing.tables {
+            if live::may_have_later_rows(self.context.session, table, &existing.cutoff).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether a polled table sends all its unmarked rows. It does unless `--existing skip` or
@@ -255,9 +286,6 @@ impl Init<'_> {
             && backfill.or(self.backfill_choice.get()) != Some(false);
         if may_ask && self.observer.confirm_reset(&rows)? {
             other.reset(session).await?;
-            // The reset rows are sent only if the existing rows are backfilled, so this answer
-            // decides that question too.
-            self.backfill_choice.set(Some(true));
             return self
                 .report("changed", &format!("table {}: these rows are unsent again", table.name));
         }
@@ -268,36 +296,8 @@ impl Init<'_> {
         )
     }
 
-    /// Returns whether to backfill the counted rows, and remembers that for the other shards.
-    /// Without an earlier choice, it asks the operator, or skips the rows if the command is
-    /// unattended.
-    fn choose_backfill(
-        &mut self,
-        row_counts: &[(Arc<Table>, Option<u64>)],
-        backfill: Option<bool>,
-    ) -> Result<bool, Failure> {
-        let describe = |(table, rows): &(Arc<Table>, Option<u64>)| {
-            format!(
-                "{} of {}",
-                rows.map_or("many rows".to_owned(), |it| counted(it, "row")),
-                table.name
-            )
-        };
-        let rows = row_counts.iter().map(describe).collect::<Vec<_>>().join(", ");
-
-        let should_backfill = match backfill.or(self.backfill_choice.get()) {
-            Some(backfill) => backfill,
-            None => self.options.is_manual && self.observer.confirm_backfill(&rows)?,
-        };
-        self.backfill_choice.set(Some(should_backfill));
-        if should_backfill {
-            self.report("backfill", &format!("{rows}: the relay sends them first"))?;
-        }
-        Ok(should_backfill)
-    }
-
-    /// Reports the rows that `existing` skips. A relay that starts at a new slot also skips those
-    /// that were committed while the slot was created.
+    /// Reports the rows that `existing` skips. If the operator has chosen that, a relay that starts
+    /// at a new slot also skips those that were committed while the slot was created.
     pub(super) async fn report_skipped(
         &mut self,
         existing: &ExistingRows,
@@ -325,7 +325,7 @@ impl Init<'_> {
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {
             // Unless the relay starts at a new slot, the rows after the cutoff are still sent, and
             // are not counted.
-            let condition = match has_new_slot && !existing.should_backfill {
+            let condition = match has_new_slot && existing.is_skip_chosen {
                 true => skipped_condition.clone(),
                 false => format!(
                     "{skipped_condition} AND NOT {}",
@@ -358,4 +358,15 @@ impl Init<'_> {
             None => Ok(()),
         }
     }
+}
+
+/// Describes the tables' row counts, as in "5 rows of public.outbox". A count of `None` is unknown.
+pub(super) fn describe_row_counts<'a>(
+    row_counts: impl Iterator<Item = (&'a TableName, Option<u64>)>,
+) -> String {
+    let describe = |(table, rows): (&TableName, Option<u64>)| {
+        let rows = rows.map_or("an unknown number of rows".to_owned(), |it| counted(it, "row"));
+        format!("{rows} of {table}")
+    };
+    row_counts.map(describe).collect::<Vec<_>>().join(", ")
 }

@@ -27,16 +27,9 @@ impl Init<'_> {
         // The notice describes the rows that the trial has printed or skipped, if there are any.
         let undelivered_rows_notice =
             deployment::rows_passed_by_trial(session, &config.source, &view).await;
-        let should_backfill = match self.options.backfill {
-            Some(choice) => choice,
-            None if undelivered_rows_notice.is_some() && self.options.is_manual => {
-                self.observer.confirm_backfill("rows that a trial has printed or skipped")?
-            }
-            None => false,
-        };
-        if should_backfill {
-            // The later steps of `init` use this choice instead of asking again.
-            self.backfill_choice.set(Some(true));
+        let choice = self.options.backfill.or(self.backfill_choice.get());
+        // Without a choice, the trial has passed these rows only since `init` began.
+        if choice.unwrap_or(undelivered_rows_notice.is_some()) {
             // `Forget` removes the trial's tables from the state, so that `init` registers them
             // again and backfills their rows.
             return deployment::claim_from_printing_trial(session, config, TrialPosition::Forget)

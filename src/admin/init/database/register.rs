@@ -10,7 +10,7 @@ use super::{APPLICATION_NAME, Init};
 use crate::admin::connection;
 use crate::admin::due_slot::DueSlot;
 use crate::config::SourceMode;
-use crate::postgres::client::{self, SqlSession, functions};
+use crate::postgres::client::{self, HasSqlState as _, SqlSession, SqlState, functions};
 use crate::postgres::preflight::{self, Context, Decision};
 use crate::postgres::replication::slot::{self, CreatedSlot};
 use crate::postgres::state::{Deployment, Membership, Source, State};
@@ -90,16 +90,12 @@ impl Init<'_> {
             return Ok(());
         }
 
-        // Like plain `run`, `run --init` sends an added table from its first row.
-        let default_backfill = if self.options.is_manual { None } else { Some(true) };
-        let backfill = self.options.backfill.or(default_backfill);
-        let existing = self.decide_existing_rows_of(added, backfill).await?;
+        let existing = self.decide_existing_rows_of(added, self.options.backfill).await?;
         let removed = self.describe_pruned_tables(&known_state, &catalog).await;
         if !removed.is_empty() {
             let warning = format!("`--prune` will remove {}", removed.join("; and "));
             // The countdown that lets the operator cancel runs only for the first shard.
-            let skips_countdown =
-                self.options.skips_countdown || source.sharding.own_shard.index > 0;
+            let skips_countdown = self.options.has_consent || source.sharding.own_shard.index > 0;
             self.observer.warn_before_change(&warning, skips_countdown)?;
         }
 
@@ -253,11 +249,11 @@ impl Init<'_> {
         self.warn(&warning.fix(format!("{correction}, and then remove the new one: `{drop}`")))
     }
 
-    /// Creates a relay in WAL mode. It starts at a new slot, or at its tables if the existing rows
-    /// are backfilled.
+    /// Creates a relay in WAL mode. Unless the existing rows are to be skipped, its state is stored
+    /// before its slot is created, so that an interruption in between loses no row.
     async fn create_wal_relay(&mut self, name: &str) -> Result<(), Failure> {
         let existing = self.decide_existing_rows().await?;
-        if !existing.should_backfill {
+        if existing.is_skip_chosen {
             // Record that `init` has created the slot, in case it is interrupted before it stores
             // the state.
             let record_sql = created_slot::record_sql(self.context.session, name).await?;
@@ -265,7 +261,10 @@ impl Init<'_> {
             self.create_state(name, &existing, StartingPoint::NewSlot(position)).await?;
             return self.report("created", &format!("relay state for slot {name}"));
         }
+        // The oldest format cannot record that the relay has yet to get its slot.
+        StateFormat::require_current(self.context.session, name).await?;
         self.create_state(name, &existing, StartingPoint::Tables).await?;
+        self.report("created", &format!("relay state for slot {name}"))?;
         self.create_first_slot(name, &existing).await
     }
 
@@ -299,14 +298,22 @@ impl Init<'_> {
         }
 
         // No `record_sql` is needed, because the stored state shows that the slot is this relay's.
-        let position = self.create_slot(name, /* record_sql */ None).await?;
+        let position = match self.create_slot(name, /* record_sql */ None).await {
+            // Another instance has found the stored state, and was faster.
+            Err(failure) if failure.is(SqlState::DUPLICATE_OBJECT) => {
+                return self.create_due_slot(name).await;
+            }
+            result => result?,
+        };
+        let has_rows_before_slot = self.has_rows_before_slot(existing).await?;
         let session = self.context.session;
         let mut transaction = StateTransaction::begin(session, name).await?;
-        let RelayView { stored, mut state, catalog, .. } =
-            RelayView::require(session, &self.context.config.source).await?;
+        let Some(RelayView { stored, mut state, catalog, .. }) = self.context.view().await? else {
+            return Err(Failure::fixable(format!("relay `{name}` was dropped during its setup")));
+        };
         // Creating the state has raised the epoch to 1, and each session raises it further.
         let has_relay_started = stored.row.epoch > 1;
-        if has_relay_started {
+        if has_rows_before_slot || has_relay_started {
             // Rows from before the slot may still have to be sent. `attach_slot` pins every table,
             // so that a backfill reads them.
             state.attach_slot(position);

@@ -5,30 +5,12 @@ use super::Init;
 use crate::config::SourceMode;
 use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::preflight::Context;
-use crate::postgres::setup::{live, parked_readers, subscribers};
+use crate::postgres::setup::{live, parked_readers};
 use crate::postgres::store::{self, StateFormat, TableState, format};
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
 impl Init<'_> {
-    /// Warns if the state tables could stop a logical subscriber, and fails if the operator then
-    /// declines to continue. Call it before the first change.
-    pub(super) async fn warn_of_subscribers(&mut self) -> Result<(), Failure> {
-        let Context { config, session, .. } = self.context;
-        let Some(warning) = subscribers::warning(session, &config.source).await? else {
-            return Ok(());
-        };
-        self.warn(&warning)?;
-
-        let question = "Is every subscriber prepared, or is there none?";
-        if self.options.skips_countdown || self.observer.confirm_despite_warning(question) {
-            return Ok(());
-        }
-        let fix = warning.fix.unwrap_or_default();
-        Err(Failure::fixable("canceled; nothing was changed")
-            .fix(format!("{fix}; then repeat this command")))
-    }
-
     /// Brings the state tables to the current format, records that format's version, and sets up
     /// the receipt tables.
     pub(super) async fn ensure_state_tables(&mut self) -> Result<(), Failure> {

@@ -2,7 +2,7 @@
 
 use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::quote::{TableName, fill_template, literal};
 use crate::primitives::failure::Failure;
 
 /// Lists the tables whose schema and name match the regular expressions `$1` and `$2`. It excludes
@@ -18,6 +18,11 @@ WHERE schema.nspname ~ $1::text
   AND NOT class.relispartition
   AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
 ORDER BY schema.nspname, class.relname";
+
+/// Returns the query of [`matching_tables`] without parameters, for use in a script.
+pub fn matching_tables_sql(schema: &str, table: &str) -> String {
+    fill_template(MATCHING_TABLES_SQL, &[("$1", &literal(schema)), ("$2", &literal(table))])
+}
 
 /// Returns the tables whose schema and name match the regular expressions `schema` and `table`.
 pub async fn matching_tables(

@@ -1,7 +1,7 @@
 //! Offers to correct a mistyped `slot`.
 //!
 //! A relay with an unknown name counts as new, so the usual fixes set up a second relay. After a
-//! typo, that one would skip the backlog of the first, whose slot would keep retaining WAL.
+//! typo, that one would not continue from the first, whose slot would keep retaining WAL.
 
 use super::stored::StoredState;
 use crate::config::PostgresConfig;

@@ -34,6 +34,13 @@ cases! {
     the_slot_is_mistyped_at_an_init {
         given: Deployment::initialized(),
         mistake: mistype_slot,
+        reported_by: Init("may be undelivered"),
+        apply: Deployment::change_configuration,
+    }
+
+    the_slot_is_mistyped_at_an_init_without_rows {
+        given: Deployment::initialized(),
+        mistake: mistype_slot_of_empty_outbox,
         reported_by: Init("is used by the relay"),
         apply: Deployment::change_configuration,
     }
@@ -55,6 +62,17 @@ cases! {
             it.set("source.postgres.mode", "table");
             it.init().await;
             mistype_slot(it).await;
+        },
+        reported_by: Init("may be undelivered"),
+        apply: Deployment::change_configuration,
+    }
+
+    the_slot_is_mistyped_at_an_init_for_polling_without_rows {
+        given: Deployment::before_init(),
+        mistake: async |it| {
+            it.set("source.postgres.mode", "table");
+            it.init().await;
+            mistype_slot_of_empty_outbox(it).await;
         },
         reported_by: InitWarning("nearly the name"),
         apply: async |it, fix| {
@@ -287,4 +305,10 @@ async fn require_tls(deployment: &mut Deployment) {
     sql.alter_system("ssl_key_file", certificates.key().to_str().unwrap()).await;
     sql.alter_system("ssl", "on").await;
     deployment.restart_postgres().await;
+}
+
+/// Like [`mistype_slot`], but no event is committed before the mistake is reported.
+async fn mistype_slot_of_empty_outbox(deployment: &mut Deployment) {
+    mistype_slot(deployment).await;
+    deployment.is_initialized = false;
 }

@@ -97,7 +97,7 @@ async fn drop_removes_what_init_created_and_is_idempotent(server: Server) {
 
     // A second `drop` only lists what is kept, and the relay can then be set up again.
     assert_eq!(run_drop_ok(&database, &settings, &[]).await, format!("nothing to drop\n{kept}"));
-    init(&database, &settings, &[]).await;
+    init(&database, &settings, &["--existing", "skip"]).await;
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 }
 

@@ -8,6 +8,7 @@ in_fast_suite!(a_second_init_changes_nothing, the_printed_sql_does_what_init_doe
 on_postgres!(
     an_unprivileged_role_is_advised_to_use_an_admin_url_or_print,
     an_existing_slot_is_adopted,
+    init_warns_when_it_creates_a_slot_without_a_wal_limit,
     init_and_check_describe_the_tables_again_only_after_a_change,
     init_names_the_transaction_it_waits_for_and_leaves_no_slot,
     init_names_a_prepared_transaction_of_another_database
@@ -86,6 +87,19 @@ async fn init_creates_everything_that_check_requires(server: Server) {
     let count_state_rows = "SELECT count(*) FROM pgoutbox.relay JOIN pg_replication_slots AS s
                   ON s.slot_name = slot AND s.confirmed_flush_lsn = created_lsn";
     assert_eq!(database.sql().value(count_state_rows).await.as_deref(), Some("1"));
+}
+
+async fn init_warns_when_it_creates_a_slot_without_a_wal_limit(server: Server) {
+    for (limit, expected_warnings) in [("-1", 1), ("1GB", 0)] {
+        let postgres = PrivatePostgres::start(server, &[("max_slot_wal_keep_size", limit)]).await;
+        for shard_count in [1, 2] {
+            let database = Database::create_on(&postgres.cluster(), "limit").await;
+            let settings = stdout_settings(&database).with_shards(shard_count);
+            let stdout = init(&database, &settings, &["--create-table"]).await;
+            let warnings = stdout.matches("`max_slot_wal_keep_size` is unlimited").count();
+            assert_eq!(warnings, expected_warnings, "{stdout}");
+        }
+    }
 }
 
 async fn a_second_init_changes_nothing(server: Server) {

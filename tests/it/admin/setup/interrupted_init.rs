@@ -1,5 +1,5 @@
-//! Tests an `init` that is killed while the server waits for an open transaction, before it can
-//! create the slot.
+//! Tests an `init --existing skip` that is killed while the server waits for an open transaction,
+//! before it can create the slot.
 
 use super::*;
 use crate::support::{Proxy, Sql};
@@ -39,7 +39,8 @@ impl Interrupted {
         let proxy = Proxy::start(port).await;
         let url =
             database.admin_url().replace(&format!(":{port}/"), &format!(":{}/", proxy.port()));
-        let init = Relay::start_command(&settings, "init", &["--url", &url, "--timeout", "1h"]);
+        let arguments = ["--url", &url, "--timeout", "1h", "--existing", "skip"];
+        let init = Relay::start_command(&settings, "init", &arguments);
         let find_wait = "SELECT 1 FROM pg_locks WHERE locktype = 'transactionid' AND NOT granted";
         wait_until("the slot's creation", async || database.sql().value(find_wait).await).await;
         Self { database, settings, writer, proxy, init, _postgres: postgres }

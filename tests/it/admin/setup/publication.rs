@@ -23,7 +23,7 @@ async fn the_publication_lets_the_application_update_and_delete(server: Server) 
     let database = Database::create(server, "a11").await;
     database.sql().run(CREATE_KEYLESS_OUTBOX).await;
     let settings = stdout_settings(&database);
-    init(&database, &settings, &[]).await;
+    init(&database, &settings, &["--existing", "skip"]).await;
 
     // These updates and deletes would fail if the publication published them.
     database.sql().run("UPDATE outbox SET type = 'x'; DELETE FROM outbox").await;
@@ -45,7 +45,7 @@ async fn a_publication_that_breaks_updates_and_deletes_is_a_warning(server: Serv
     assert!(database.sql().try_run("DELETE FROM outbox").await.is_err());
 
     let settings = stdout_settings(&database);
-    init(&database, &settings, &[]).await;
+    init(&database, &settings, &["--existing", "skip"]).await;
     let report = check(&settings).await;
     assert_eq!(report.findings("error"), [""; 0]);
     let fix = report.expect_finding_and_get_fix(

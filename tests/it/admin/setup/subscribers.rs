@@ -1,13 +1,17 @@
-//! Tests the warning that the relay's tables can stop a subscriber of a publication of all tables,
-//! and the SQL that prepares such a subscriber.
+//! Tests that `init` needs consent for tables that can stop a subscriber of a publication of all
+//! tables, and the SQL that prepares such a subscriber.
 
 use std::fs;
 
 use super::*;
+use crate::support::postgres_client;
 
 on_postgres!(
     a_subscriber_that_is_prepared_as_advised_keeps_replicating,
-    init_asks_about_subscribers_only_at_a_terminal,
+    init_needs_consent_for_its_state_tables,
+    init_needs_consent_for_a_new_outbox_table,
+    the_printed_sql_needs_consent,
+    debeziums_publication_needs_no_consent,
 );
 
 /// The words of the warning, which names the publication, the table and the way to the SQL.
@@ -57,7 +61,7 @@ async fn a_subscriber_that_is_prepared_as_advised_keeps_replicating(server: Serv
 
         // The receipt tables are published and written too.
         let settings = settings.with("source.postgres.receipts", "on");
-        init(&publisher, &settings, &[]).await;
+        init(&publisher, &settings, &["--yes"]).await;
         let _relay = Relay::streaming(&settings).await;
         publisher.insert("order", "a", 1).await;
         assert!(run_command(&settings, "wait", &[]).await.success);
@@ -73,7 +77,7 @@ async fn a_subscriber_that_is_prepared_as_advised_keeps_replicating(server: Serv
     }
 }
 
-async fn init_asks_about_subscribers_only_at_a_terminal(server: Server) {
+async fn init_needs_consent_for_its_state_tables(server: Server) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("relay.yaml");
     for mode in ["wal", "table"] {
@@ -83,8 +87,10 @@ async fn init_asks_about_subscribers_only_at_a_terminal(server: Server) {
             ("init", Some("\n"), false),
             ("init", Some("y\n"), true),
             ("init --yes", Some(""), true),
-            ("init", None, true),
-            ("run --init", Some(""), true),
+            ("init", None, false),
+            ("run --init", None, false),
+            ("run --init", Some("y\n"), true),
+            ("run --init --yes", Some(""), true),
         ] {
             let database = Database::create(server, "subscribed").await;
             let settings = publish_everything(&database, mode).await;
@@ -96,7 +102,7 @@ async fn init_asks_about_subscribers_only_at_a_terminal(server: Server) {
                 None => Relay::start_in_shell(&line),
             };
 
-            if command == "run --init" {
+            if command.starts_with("run") && continues {
                 process.wait_for_log(&["created", "table pgoutbox.parked"]).await;
                 process.interrupt();
             }
@@ -105,11 +111,69 @@ async fn init_asks_about_subscribers_only_at_a_terminal(server: Server) {
             assert_eq!(status.success(), continues, "{mode} {command}: {output}");
             assert!(WARNING.iter().all(|words| output.contains(words)), "{output}");
             let was_asked = output.contains("[y/N]");
-            assert_eq!(was_asked, command == "init" && typed.is_some(), "{output}");
+            assert_eq!(was_asked, !command.contains("--yes") && typed.is_some(), "{output}");
+            assert_eq!(output.contains("repeat this command with `--yes`"), !continues, "{output}");
 
             let has_changed = "SELECT to_regnamespace('pgoutbox') IS NOT NULL OR count(*) > 1 FROM pg_publication";
             let has_changed = database.sql().value(has_changed).await.as_deref() == Some("t");
             assert_eq!(has_changed, continues, "{mode} {command}: {output}");
         }
+    }
+}
+
+async fn init_needs_consent_for_a_new_outbox_table(server: Server) {
+    let database = Database::create(server, "subscribed").await;
+    let settings = publish_everything(&database, "table").await;
+    init(&database, &settings, &["--yes"]).await;
+
+    let settings = settings.with("source.postgres.tables", ["public.outbox", "public.added"]);
+    let arguments = ["--create-table", "--url", &database.admin_url()];
+    let output = run_command(&settings, "init", &arguments).await;
+    assert!(!output.success && output.stdout.contains("table `public.added`"), "{output:?}");
+    assert_eq!(database.sql().value("SELECT to_regclass('added')").await, None);
+    init(&database, &settings, &["--create-table", "--yes"]).await;
+}
+
+async fn the_printed_sql_needs_consent(server: Server) {
+    let database = Database::create(server, "subscribed").await;
+    let settings = publish_everything(&database, "wal").await;
+    for (arguments, continues) in [(&["--print"][..], false), (&["--print", "--yes"], true)] {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&script, run_command(&settings, "init", arguments).await.stdout).unwrap();
+        let mut psql = postgres_client("psql");
+        psql.args(["-X", "-d", &database.admin_url(), "-f"]).arg(script.path());
+        let output = spawn_blocking(move || psql.output().unwrap()).await.unwrap();
+
+        let state_table = database.sql().value("SELECT to_regclass('pgoutbox.relay')").await;
+        assert_eq!(state_table.is_some(), continues, "{output:?}");
+    }
+}
+
+async fn debeziums_publication_needs_no_consent(server: Server) {
+    // The name of a slot is unique on its server.
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    // Each row has the publication, the slots, whether the relay adopts that publication, and
+    // whether `init` continues. `$name` is the relay's slot.
+    for (publication, slots, is_adopted, continues) in [
+        ("dbz_publication", &["connector"][..], false, true),
+        ("everything", &["debezium"], false, true),
+        ("everything", &["$name"], true, true),
+        ("everything", &["$name", "reporting"], true, false),
+    ] {
+        let database = Database::create_on(&postgres.cluster(), "debezium").await;
+        create_outbox(&database).await;
+        database.sql().run(&format!("CREATE PUBLICATION {publication} FOR ALL TABLES")).await;
+        for slot in slots {
+            let slot = slot.replace("$name", database.name());
+            let create = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
+            database.sql().value(&create).await;
+        }
+
+        let mut settings = stdout_settings(&database);
+        if is_adopted {
+            settings = settings.with("source.postgres.publication", publication);
+        }
+        let output = run_command(&settings, "init", &["--url", &database.admin_url()]).await;
+        assert_eq!(output.success, continues, "{publication} with {slots:?}: {output:?}");
     }
 }

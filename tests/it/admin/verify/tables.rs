@@ -24,7 +24,7 @@ async fn a_complete_topic_passes_despite_relay_crashes(server: Server) {
     let settings = Settings::new(&database, &topics);
     // This row predates `init`, so the report counts it as `earlier` instead of missing.
     database.insert("order", "before", 0).await;
-    Relay::init(&settings, &database.admin_url());
+    Relay::init_skipping_rows(&settings, &database.admin_url());
 
     let mut relay = Relay::streaming(&settings).await;
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)

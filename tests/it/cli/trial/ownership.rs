@@ -195,13 +195,13 @@ async fn state_of_an_earlier_release_without_receipts_is_previewed_from_its_posi
     let production = ProductionRelay::configure(server, "table").await;
     let database = &production.database;
     database.insert("order", "a", 1).await;
-    Relay::init(&production.settings, &database.admin_url());
+    Relay::init_skipping_rows(&production.settings, &database.admin_url());
     make_state_look_like_an_earlier_release(database).await;
     database.insert("order", "a", 2).await;
 
     let mut trial = start_trial(database, &format!("--poll {}", production.slot_option())).await;
     database.insert("order", "a", 3).await;
-    // Event 1 is absent, because `init` records the rows that already exist as processed.
+    // Event 1 is absent, because `init` has skipped it.
     assert_eq!(printed_until_event(&mut trial, 3).await, [2, 3]);
     assert!(stop_and_get_output(trial).await.contains("may have a configuration file"));
 
@@ -238,7 +238,7 @@ async fn a_running_relay_of_an_earlier_release_is_not_mistaken_for_the_preceding
     printed_until_event(&mut first_trial, 1).await;
     stop_and_get_output(first_trial).await;
 
-    Relay::init(&production.settings, &database.admin_url());
+    Relay::init_skipping_rows(&production.settings, &database.admin_url());
     let relay = Relay::streaming(&production.settings).await;
     make_state_look_like_an_earlier_release(database).await;
     let output = stop_and_get_output(start_trial(database, &options).await).await;
@@ -263,6 +263,9 @@ async fn init_after_a_printing_trial_reports_the_printed_rows_as_skipped_or_send
 
         // The configured relay takes the trial's publication name as well as its slot name.
         let settings = production.settings.clone().with("source.postgres.publication", "pgoutbox");
+        let undecided = Relay::command(&settings, "init", &["--url", &database.admin_url()]);
+        let error = String::from_utf8_lossy(&undecided.stderr);
+        assert!(error.contains("rows that a trial has printed or skipped"), "{undecided:?}");
         let options = ["--url", &database.admin_url(), "--existing", existing];
         let init = Relay::command(&settings, "init", &options);
         assert!(init.status.success(), "{init:?}");

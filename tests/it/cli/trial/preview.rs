@@ -194,7 +194,7 @@ async fn tail_previews_the_rows_that_a_polling_relay_has_not_delivered(server: S
     let database = database_with(server, OUTBOX_WITH_XID).await;
     database.insert("order", "a", 1).await;
     let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
-    Relay::init(&settings, &database.admin_url());
+    Relay::init_skipping_rows(&settings, &database.admin_url());
     database.insert("order", "a", 2).await;
 
     // `init` recorded event 1 as processed, so the first unconfirmed event is 2.

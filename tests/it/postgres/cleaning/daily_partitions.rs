@@ -185,7 +185,7 @@ async fn drop_removes_the_partition_functions_and_the_next_init_restores_them(se
     insert_expired_rows(&database, 1).await;
 
     // Even without `--partitioned`, `init` recognizes the daily partitions.
-    init(&database, &settings, &[]).await;
+    init(&database, &settings, &["--existing", "skip"]).await;
     let function =
         "SELECT to_regprocedure('pgoutbox.make_partitions(outbox, integer)') IS NOT NULL";
     assert_eq!(database.sql().value(function).await.as_deref(), Some("t"));

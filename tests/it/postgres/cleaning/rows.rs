@@ -229,7 +229,7 @@ async fn a_row_referenced_by_a_foreign_key_is_kept_and_reported(server: Server) 
                       INSERT INTO complaint SELECT id FROM outbox WHERE aggregate_id IN ('3', '150')";
     database.sql().run(complaints).await;
     let settings = with_retention(Settings::stdout(&database));
-    Relay::init(&settings, &database.admin_url());
+    Relay::init_skipping_rows(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
     wait_for_row_count(&database, 2).await;
     relay.wait_for_log(&["they cannot be deleted", "complaint_event_fkey"]).await;

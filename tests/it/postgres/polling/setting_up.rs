@@ -51,10 +51,10 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
     }
 }
 
-/// The two existing rows are sent only if the operator answers yes. An invalid answer repeats the
-/// question. A third row, inserted after `init`, is always sent.
+/// The two existing rows are sent only if the operator answers yes. An invalid or empty answer
+/// repeats the question. A third row, inserted after `init`, is always sent.
 async fn init_asks_on_a_terminal_whether_to_send_existing_rows(server: Server) {
-    for (answer, expected_records) in [("n", 1), ("perhaps\nYes", 3)] {
+    for (answer, expected_records) in [("n", 1), ("perhaps\n\nYes", 3)] {
         let database = Database::create(server, "pollask").await;
         let topics = Topics::new(&kafka_brokers(), "pollask");
         database.create_outbox().await;

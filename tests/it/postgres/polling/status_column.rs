@@ -75,7 +75,7 @@ async fn rows_are_marked_once_they_are_delivered(server: Server) {
     assert_eq!(ids.len(), rows_in_events / 3 * 4);
 }
 
-/// The printed fix makes the table pollable, and the rows that existed before it are not delivered.
+/// The printed fix makes the table pollable, and the rows that existed before it can be skipped.
 async fn a_table_without_a_status_or_transaction_id_column_is_refused(server: Server) {
     let database = Database::create(server, "nomark").await;
     database.create_outbox().await;
@@ -89,7 +89,7 @@ async fn a_table_without_a_status_or_transaction_id_column_is_refused(server: Se
     let fix = code_spans(&refusal.fix);
     database.sql().run(&fix[0]).await;
     assert!(fix[1].starts_with("pgoutbox init"), "{fix:?}");
-    Relay::init(&settings, &database.admin_url());
+    Relay::init_skipping_rows(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
     database.insert("order", "a", 2).await;
     let mut reader = Reader::new(&topics);

@@ -267,8 +267,9 @@ async fn init_on_a_terminal_offers_to_send_rows_with_another_status(
     std::fs::write(&file, fixture.settings.text()).unwrap();
     let path = file.path().display();
     let url = fixture.database.admin_url();
-    // The input `y` accepts the offer.
-    let mut init = Relay::start_on_terminal(&format!("pgoutbox init -c {path} --url {url}"), "y\n");
+    // The first `y` chooses to send the existing rows, and the second accepts the offer.
+    let mut init =
+        Relay::start_on_terminal(&format!("pgoutbox init -c {path} --url {url}"), "y\ny\n");
     assert!(init.wait_exit().await.success(), "{}", init.log());
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3, 4]).await
 }

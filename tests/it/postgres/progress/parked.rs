@@ -138,7 +138,7 @@ async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Fixture) ->
 /// makes that query time out at first (55P03).
 async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(9).await;
-    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["init", "--existing", "skip"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
     relay.terminate().await;
@@ -181,7 +181,7 @@ async fn parked_events_follow_a_renamed_table_and_domain_column(
 /// its outcome directly into the stored state.
 async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioResult {
     fixture.insert_filler_rows(1).await;
-    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["init", "--existing", "skip"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
     relay.terminate().await;

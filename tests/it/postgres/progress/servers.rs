@@ -101,7 +101,7 @@ async fn a_skipped_row_with_a_foreign_xid_stays_skipped(mut fixture: Fixture) ->
 
 async fn edited_state_halts_until_it_is_accepted(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
-    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["init", "--existing", "skip"]);
     fixture.insert_event(2).await;
 
     // VACUUM FULL is not an edit, so `init` still succeeds. An UPDATE is one, even if it changes no

@@ -11,11 +11,11 @@ use super::fixture::{
     Fixture, ScenarioResult, UNPUBLISH_OUTBOX, delivered_numbers, expect_equal,
     expect_first_deliveries, insert_event_sql,
 };
-use crate::support::{Relay, code_spans, postgres_client, run_to_end};
+use crate::support::{Relay, code_spans};
 
 scenarios!(
     init_reports_what_an_adopted_slot_lacks,
-    run_reports_what_a_script_or_an_adoption_skips,
+    run_reports_what_an_adoption_skips,
     run_with_init_skips_or_sends_the_first_rows,
     the_printed_command_omits_other_tables_and_processed_rows,
     recover_reports_what_it_skips,
@@ -35,34 +35,17 @@ async fn init_reports_what_an_adopted_slot_lacks(fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3]).await
 }
 
-/// Existing rows are skipped if the SQL script of `init --print` sets up the relay, or if a relay
-/// without stored state adopts a slot. In both cases, `run` must warn of those rows and print a
-/// command that sends them.
-async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Fixture) -> ScenarioResult {
+/// A relay without stored state adopts its slot. It must warn of the rows that the slot lacks, and
+/// print a command that sends them.
+async fn run_reports_what_an_adoption_skips(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
-    let script = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&script, Relay::command(&fixture.settings, "init", &["--print"]).stdout)
-        .unwrap();
-    run_to_end(
-        postgres_client("psql")
-            .args(["-Xqd", &fixture.database.admin_url(), "-f"])
-            .arg(script.path()),
-    );
+    fixture.admin_command(&["init", "--existing", "skip"]);
+    fixture.run_sql("DELETE FROM pgoutbox.relay").await;
 
-    // The first run follows the script of `init --print`. The second finds its state deleted, and
-    // adopts the slot.
-    for _ in 0..2 {
-        let mut relay = fixture.start_relay().await;
-        run_suggested_command(
-            &fixture,
-            &wait_for_skip_warning(&mut relay).await,
-            "1 row of public.outbox",
-        );
-        expect_first_deliveries(&relay, &[1]).await?;
-        relay.terminate().await;
-        fixture.run_sql("DELETE FROM pgoutbox.relay").await;
-    }
-    Ok(())
+    let mut relay = fixture.start_relay().await;
+    let warning = wait_for_skip_warning(&mut relay).await;
+    run_suggested_command(&fixture, &warning, "1 row of public.outbox");
+    expect_first_deliveries(&relay, &[1]).await
 }
 
 async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> ScenarioResult {
@@ -79,10 +62,10 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     );
     relay.wait_printed(1).await;
 
-    // Without that option, a relay skips the row. This one polls. The printed command sends event
-    // 1, and then repeats event 2, so that the key ends on its newest event.
+    // With `--existing skip`, a relay skips the row. This one polls. The printed command sends
+    // event 1, and then repeats event 2, so that the key ends on its newest event.
     fixture.set_source_option("mode", "table");
-    let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
+    let mut relay = Relay::start_with(&fixture.settings, &["--init", "--existing", "skip"], &[]);
     let warning = wait_for_skip_warning(&mut relay).await;
     fixture.insert_event(2).await;
     fixture.wait_processed().await;
@@ -97,7 +80,7 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
     mut fixture: Fixture,
 ) -> ScenarioResult {
     fixture.insert_event(1).await;
-    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["init", "--existing", "skip"]);
     let create = "CREATE TABLE added (LIKE outbox INCLUDING ALL, processed_at timestamptz)";
     let mark_rows = "UPDATE added SET processed_at = now()";
     fixture
@@ -110,7 +93,7 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
         "tables",
         json!(["public.outbox", {"table": "public.added", "mark": "processed_at"}]),
     );
-    let (_, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
+    let (_, output) = fixture.try_admin_command(&fixture.settings, &["init", "--existing", "skip"]);
     let relay = fixture.start_relay().await;
     // The relay marks the skipped event 3 too, so the suggested command cannot rely on the status
     // column to find it.
@@ -131,7 +114,7 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
 /// command sends only that event.
 async fn recover_reports_what_it_skips(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
-    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["init", "--existing", "skip"]);
     fixture.insert_event(2).await;
     let (_, output) = fixture.try_admin_command(&fixture.settings, &["recover", "--skip"]);
     run_suggested_command(&fixture, &output, "1 row of public.outbox");

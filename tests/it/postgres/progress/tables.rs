@@ -150,7 +150,7 @@ async fn a_table_added_during_a_rollout_is_sent_from_the_time_of_init(
     let mut old_relay = fixture.start_relay().await;
     fixture.run_sql(&[CREATE_SECOND_OUTBOX, &insert_event_sql("outbox_2", 1)].join(";")).await;
     fixture.set_source_option("tables", json!(["public.outbox", "public.outbox_2"]));
-    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["init", "--existing", "skip"]);
     fixture.run_sql(&insert_event_sql("outbox_2", 2)).await;
     // An unnumbered event in `outbox` gives the old relay something to confirm after event 2.
     fixture.insert_filler_rows(1).await;
@@ -173,7 +173,7 @@ async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) 
     assert!(succeeded);
     fixture.run_sql(&[CREATE_SECOND_OUTBOX, &insert_event_sql("outbox_2", 1)].join(";")).await;
     // The first relay's `init` skips the existing row, so only the second relay still needs it.
-    fixture.admin_command(&["init"]);
+    fixture.admin_command(&["init", "--existing", "skip"]);
     expect_equal(&fixture.rows_left_after_clean("outbox_2").await, &[1])?;
 
     let (succeeded, _) = fixture.try_admin_command(&second_without_pattern, &["init"]);

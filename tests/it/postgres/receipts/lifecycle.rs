@@ -79,7 +79,7 @@ async fn init_creates_no_receipt_table_by_default_if_all_tables_are_published(se
     )
     .await;
     outbox.run_sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
-    let init = format!("init --url {}", outbox.database.admin_url());
+    let init = format!("init --yes --url {}", outbox.database.admin_url());
     let exists = "SELECT to_regclass('pgoutbox.receipts') IS NOT NULL";
     outbox.assert_exit_and_output(&init, 0, &["a subscriber of publication everything"]);
     outbox.assert_exit_and_output("check", 0, &["`everything`"]);

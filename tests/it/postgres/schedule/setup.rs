@@ -43,7 +43,9 @@ async fn init_refuses_a_publication_of_all_tables_and_row_level_security(server:
         "CREATE PUBLICATION everything FOR ALL TABLES",
     )
     .await;
-    assert!(fixture.init().unwrap_err().contains("publication everything"));
+    let arguments = ["--create-table", "--yes", "--url", &fixture.database.admin_url()];
+    let error = fixture.run_command("init", &arguments).unwrap_err();
+    assert!(error.contains("publication everything"), "{error}");
     fixture.settings = fixture
         .settings
         .with("source.postgres.tables.0.schedule", serde_json::json!({"allow_published": true}));

@@ -61,7 +61,7 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
     sql.value("SELECT setval(pg_get_serial_sequence('outbox', 'seq'), max(seq)) FROM outbox").await;
     sql.run("DROP SUBSCRIPTION move").await;
     let settings = Settings::new(&target, &fixture.topics);
-    Relay::init(&settings, &target_url);
+    Relay::init_skipping_rows(&settings, &target_url);
 
     // The copied rows must be visible in `published_to`, the snapshot that records the relay's
     // progress. Otherwise, a backfill after the loss of the new slot would deliver them again.

@@ -38,12 +38,12 @@ async fn rows_of_quoted_partitions_are_marked_despite_kills(server: Server) {
         {"table": "public.outbox", "mark": "processed_at"},
     ]);
     let settings = Settings::new(&database, &topics).with("source.postgres.tables", tables);
-    // A row that exists before `init` counts as processed, so it is marked but not sent.
+    // A row that `init` skips counts as processed, so it is marked but not sent.
     sql.run(
         "INSERT INTO outbox (aggregate_type, aggregate_id, payload) VALUES ('order', 'old', '{}')",
     )
     .await;
-    Relay::init(&settings, &database.admin_url());
+    Relay::init_skipping_rows(&settings, &database.admin_url());
 
     let mut reader = Reader::new(&topics);
     let insert = r#"INSERT INTO "Sales Ops"."OutBox" ("aggregateType", "aggregateId", payload, "Part")

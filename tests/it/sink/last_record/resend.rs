@@ -238,7 +238,7 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
     // Imitate the `drop` of a release that predates the list of incomplete keys, and therefore
     // leaves it behind.
     database.sql().run("DELETE FROM pgoutbox.relay WHERE slot NOT LIKE '%/keys/state'").await;
-    fixture.init();
+    Relay::init_skipping_rows(&fixture.outbox.settings, &database.admin_url());
     fixture.assert_exit_and_output(0, "resend --incomplete", "no incomplete keys");
 }
 

@@ -1,0 +1,168 @@
+//! Obtains the operator's decisions before `init` changes anything: whether logical subscribers are
+//! prepared for new tables, and whether existing rows are sent.
+//!
+//! Each decision comes from an option or from a person at a terminal. Without either, `init` fails.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Init;
+use super::existing::describe_row_counts;
+use crate::config::SourceMode;
+use crate::postgres::preflight::Context;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::slot;
+use crate::postgres::setup::subscribers::{self, SubscriberRisk};
+use crate::postgres::state::Deployment;
+use crate::postgres::store::relay_row::slot_typo;
+use crate::postgres::store::shards::members::Members;
+use crate::postgres::store::{RelayView, deployment};
+use crate::postgres::table::Table;
+use crate::primitives::failure::Failure;
+
+impl Init<'_> {
+    /// Warns of the tables that could stop a logical subscriber, and fails unless the operator
+    /// agrees to create them.
+    pub(super) async fn require_prepared_subscribers(&mut self) -> Result<(), Failure> {
+        let Context { config, session, .. } = self.context;
+        let mut risks = Vec::from_iter(subscribers::state_risk(session, &config.source).await?);
+        if self.options.create_table {
+            let catalog = self.context.catalog().await?;
+            risks.extend(subscribers::outbox_risk(session, &config.source, &catalog).await?);
+        }
+
+        let mut preparations = Vec::new();
+        for SubscriberRisk { warning, needs_consent } in risks {
+            self.warn(&warning)?;
+            if needs_consent {
+                preparations.extend(warning.fix);
+            }
+        }
+        if preparations.is_empty() || self.options.has_consent {
+            return Ok(());
+        }
+
+        let question = "Is every subscriber prepared, or is there none?";
+        if self.observer.confirm_despite_warning(question).await == Ok(true) {
+            return Ok(());
+        }
+        let message = "the setup could stop a logical subscriber, so nothing was changed";
+        let fix = format!("{}; then repeat this command with `--yes`", preparations.join("; "));
+        Err(Failure::fixable(message).fix(fix))
+    }
+
+    /// Makes sure that the operator has chosen whether to send the existing rows, if there are any.
+    /// Rows that are committed after this step need no choice, because they are sent.
+    pub(super) async fn require_backfill_choice(
+        &mut self,
+        stored_shards: &Members,
+    ) -> Result<(), Failure> {
+        if self.options.backfill.is_some() {
+            return Ok(());
+        }
+        let Some(rows) = self.describe_undecided_rows(stored_shards).await? else { return Ok(()) };
+        // A trial that only prints delivers nothing, so skipping rows loses no event.
+        if Deployment::of(self.context.config).is_printing_trial() {
+            self.backfill_choice.set(Some(false));
+            return Ok(());
+        }
+
+        let Ok(should_backfill) = self.observer.choose_backfill(&rows)?.await else {
+            let message = format!("found {rows} that may be undelivered, so nothing was changed");
+            let failure = Failure::fixable(message).fix(
+                "to send them before new events, repeat this command with `--existing send`; if \
+                 something else has delivered them, with `--existing skip`",
+            );
+            // The rows may be the backlog of an existing relay whose name is mistyped.
+            let Context { config, session, .. } = self.context;
+            return Err(match self.context.view().await? {
+                None => slot_typo::offer_correction(session, &config.source, failure).await,
+                Some(_) => failure,
+            });
+        };
+        self.backfill_choice.set(Some(should_backfill));
+        Ok(())
+    }
+
+    /// Describes the existing rows of all shards that need a choice, or returns `None` if there are
+    /// none.
+    async fn describe_undecided_rows(
+        &mut self,
+        stored_shards: &Members,
+    ) -> Result<Option<String>, Failure> {
+        let Context { config, session, .. } = self.context;
+        // A relay without `slot` stores no position, and only ever reads new rows.
+        if config.source.slot.is_none() {
+            return Ok(None);
+        }
+
+        // A count is `None` if it is unknown for any shard.
+        let mut row_counts = BTreeMap::<TableName, Option<u64>>::new();
+        for shard in &config.all_shards() {
+            let init = self.for_shard(shard);
+            let tables = match init.context.view().await? {
+                None => init.undecided_tables_of_new_relay(stored_shards).await?,
+                Some(view) => {
+                    if deployment::replaces_printing_trial(session, shard, &view.stored).await?
+                        && deployment::rows_passed_by_trial(session, &shard.source, &view)
+                            .await
+                            .is_some()
+                    {
+                        return Ok(Some("rows that a trial has printed or skipped".to_owned()));
+                    }
+                    init.undecided_added_tables(&view)
+                }
+            };
+
+            for table in tables {
+                // A table that is polled by its status column sends its unmarked rows by default.
+                let is_polled = shard.source.mode == SourceMode::Table;
+                if is_polled && !matches!(table.polling_status_column(), Ok(None)) {
+                    continue;
+                }
+                let rows = init.count_existing_rows(&table).await?;
+                let total = row_counts.entry(table.name.clone()).or_insert(Some(0));
+                *total = total.zip(rows).map(|(total, rows)| total + rows);
+            }
+        }
+
+        row_counts.retain(|_, rows| *rows != Some(0));
+        let description = describe_row_counts(row_counts.iter().map(|(name, rows)| (name, *rows)));
+        Ok((!row_counts.is_empty()).then_some(description))
+    }
+
+    /// Returns the tables whose existing rows need a choice, for a relay without stored state.
+    async fn undecided_tables_of_new_relay(
+        &self,
+        stored_shards: &Members,
+    ) -> Result<Vec<Arc<Table>>, Failure> {
+        let Context { config, session, .. } = self.context;
+        let source = &config.source;
+        let needs_choice = if source.sharding.has_multiple_shards() {
+            // A shard that has lost its state, while others have theirs, sends all its rows.
+            stored_shards.0.is_empty()
+        } else if source.mode == SourceMode::Table {
+            true
+        } else {
+            // The position of an adopted or a previous slot decides which rows are sent.
+            let name = source.slot.as_deref().unwrap_or_default();
+            source.previous_slot.is_none() && slot::describe(session, name).await?.is_none()
+        };
+        if !needs_choice {
+            return Ok(Vec::new());
+        }
+        Ok(self.context.catalog().await?.tables.into_values().collect())
+    }
+
+    /// Returns the tables whose existing rows need a choice, for a relay with the stored state
+    /// `view`.
+    fn undecided_added_tables(&self, view: &RelayView) -> Vec<Arc<Table>> {
+        // Like plain `run`, `run --init` sends an added table from its first row. State that is not
+        // trusted is left for `recover`.
+        if !self.options.is_manual || !view.stored.is_trusted {
+            return Vec::new();
+        }
+        let state = view.stored.effective_state(&view.catalog, Some(&self.context.config.source));
+        view.catalog.tables.values().filter(|table| state.is_added(table)).cloned().collect()
+    }
+}
