@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::metadata::Metadata;
+use rdkafka::metadata::{Metadata, MetadataBroker, MetadataTopic};
 
 use super::admin::Admin;
 use super::settings::{TopicSettings, number};
@@ -29,8 +29,8 @@ pub(super) struct ClusterDefaults {
 
 impl ClusterDefaults {
     pub(super) fn read(admin: &Admin, metadata: &Metadata) -> Self {
-        let mut brokers = BTreeSet::from_iter(metadata.brokers().iter().map(|it| it.id()));
-        for partition in metadata.topics().iter().flat_map(|topic| topic.partitions()) {
+        let mut brokers = BTreeSet::from_iter(metadata.brokers().iter().map(MetadataBroker::id));
+        for partition in metadata.topics().iter().flat_map(MetadataTopic::partitions) {
             brokers.extend(partition.replicas());
         }
         Self { broker_settings: admin.broker_settings(metadata), known_brokers: brokers.len() }

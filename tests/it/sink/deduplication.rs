@@ -29,7 +29,7 @@ async fn create_outbox() -> Database {
 struct Tenant {
     database: Database,
     settings: Settings,
-    received_ids: mpsc::UnboundedReceiver<String>,
+    received_ids: mpsc::Receiver<String>,
     _server: WebhookServer,
 }
 
@@ -38,9 +38,9 @@ impl Tenant {
     async fn new() -> Self {
         let database = create_outbox().await;
         let server = WebhookServer::start(/* nginx_directives */ "").await;
-        let (sender, received_ids) = mpsc::unbounded_channel();
+        let (sender, received_ids) = mpsc::channel(64);
         server.respond_with(move |request| {
-            if sender.send(request.headers["webhook-id"].clone()).is_ok() { 204 } else { 500 }
+            if sender.try_send(request.headers["webhook-id"].clone()).is_ok() { 204 } else { 500 }
         });
         let settings = Settings::stdout(&database)
             .with("name", "orders")
