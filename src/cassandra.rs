@@ -48,6 +48,7 @@
 //! | `audit` | The search for stray rows |
 //! | `followers` | The keys whose later rows must be sent again after a late or resent row |
 //! | `resend` | The selection of the rows to resend |
+//! | `latest_lease` | Whether this process ran the latest session, and so may delete rows |
 //! | `session` | The relay's `Source` |
 //! | `backend` | The relay's `Backend`, which takes the lease and starts a session |
 //! | `retention` | The deletion of old rows |
@@ -68,6 +69,7 @@ pub mod setup;
 pub mod audit;
 pub mod followers;
 pub mod resend;
+pub mod latest_lease;
 mod session;
 pub mod backend;
 pub mod retention;

@@ -12,9 +12,9 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
+use super::latest_lease::LatestLease;
 use super::offset::{Cursor, in_future};
 use super::preflight::{GroupConnection, Outcome, fail_on_first_error};
-use super::retention::LatestLease;
 pub use super::session::CassandraSource;
 use super::session::SessionResources;
 use super::setup;

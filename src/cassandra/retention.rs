@@ -6,11 +6,9 @@
 //! many. So this module deletes only whole buckets or ranges of offsets, which every consumer has
 //! already passed.
 //!
-//! The submodule `consumers` determines which rows each consumer of a topic still needs, and
-//! `latest_lease` whether the background task may delete any.
+//! The submodule `consumers` determines which rows each consumer of a topic still needs.
 
 mod consumers;
-mod latest_lease;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,9 +20,9 @@ use tracing::{debug, info, warn};
 
 use self::consumers::Consumers;
 pub use self::consumers::KeptMinute;
-pub use self::latest_lease::LatestLease;
 use super::audit;
 use super::client::{Consistency, Param, Query, identifier};
+use super::latest_lease::LatestLease;
 use super::offset::{Cursor, Offset, OffsetOrder, ago, minute_of, minute_start};
 use super::outbox::{Outbox, Projection, Row};
 use super::preflight::{GroupConnection, is_in_expected_bucket};

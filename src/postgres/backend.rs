@@ -55,7 +55,7 @@ use crate::outbox::Position;
 use crate::postgres::client::{
     self, Connector, HasSqlState as _, Settings, SqlSession, SqlState, functions,
 };
-use crate::postgres::jobs::LatestSession;
+use crate::postgres::jobs::latest_session::LatestSession;
 use crate::postgres::jobs::resend::{self, ResendSignal};
 use crate::postgres::preflight::{
     Decision, Preflight, PreflightPurpose, check_reload, preflight, recovery,

@@ -5,12 +5,10 @@
 //! deletes delivered rows, and `schedule` moves due rows into an outbox table. No job uses
 //! [`source`](super::source), and no source uses a job.
 //!
-//! [`LatestSession`] tells `audit` and `retention` whether this process may delete anything.
+//! `latest_session` tells `audit` and `retention` whether this process may delete anything.
 
-mod latest_session;
+pub mod latest_session;
 pub mod resend;
 pub mod audit;
 pub mod retention;
 pub mod schedule;
-
-pub use latest_session::LatestSession;

@@ -1,5 +1,6 @@
 //! Reads the metadata and the settings of topics and brokers.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -9,11 +10,10 @@ use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifie
 use rdkafka::client::Client as NativeClient;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::metadata::{Metadata, MetadataPartition, MetadataTopic};
+use rdkafka::metadata::{Metadata, MetadataBroker, MetadataPartition, MetadataTopic};
 use tokio::runtime::Handle;
 
 use super::error;
-use super::replication::ClusterDefaults;
 use super::settings::TopicSettings;
 use crate::primitives::failure::Failure;
 
@@ -217,5 +217,24 @@ impl ClientContext for QuietContext {
 
     fn error(&self, error: KafkaError, reason: &str) {
         tracing::debug!(target: "rdkafka", %error, "{reason}");
+    }
+}
+
+/// What the settings of a new topic depend on.
+#[derive(Debug)]
+pub(super) struct ClusterDefaults {
+    /// The settings of one broker, which are empty if they cannot be read.
+    pub(super) broker_settings: TopicSettings,
+    /// How many brokers are running, or are down but hold a replica of a visible topic.
+    pub(super) known_brokers: usize,
+}
+
+impl ClusterDefaults {
+    pub(super) fn read(admin: &Admin, metadata: &Metadata) -> Self {
+        let mut brokers = BTreeSet::from_iter(metadata.brokers().iter().map(MetadataBroker::id));
+        for partition in metadata.topics().iter().flat_map(MetadataTopic::partitions) {
+            brokers.extend(partition.replicas());
+        }
+        Self { broker_settings: admin.broker_settings(metadata), known_brokers: brokers.len() }
     }
 }

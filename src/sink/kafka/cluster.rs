@@ -21,8 +21,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
-use super::admin::{Admin, Lookup, look_up_topic};
-use super::replication::ClusterDefaults;
+use super::admin::{Admin, ClusterDefaults, Lookup, look_up_topic};
 use super::settings::TopicSettings;
 use super::token::{self, Token};
 use super::{error, properties};

@@ -6,36 +6,16 @@
 //! The factor does not follow from the number of running brokers, because a topic that is created
 //! during a restart would then lack replicas for good.
 
-use std::collections::BTreeSet;
-
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::metadata::{Metadata, MetadataBroker, MetadataTopic};
 
-use super::admin::Admin;
-use super::settings::{TopicSettings, number};
+use super::admin::{Admin, ClusterDefaults};
+use super::settings::number;
 use crate::config::CreateTopics;
 
 /// Kafka's default for `offsets.topic.replication.factor`.
 const DEFAULT_OFFSETS_REPLICAS: i32 = 3;
 
-/// What the settings of a new topic depend on.
-#[derive(Debug)]
-pub(super) struct ClusterDefaults {
-    /// The settings of one broker, which are empty if they cannot be read.
-    pub(super) broker_settings: TopicSettings,
-    /// How many brokers are running, or are down but hold a replica of a visible topic.
-    pub(super) known_brokers: usize,
-}
-
 impl ClusterDefaults {
-    pub(super) fn read(admin: &Admin, metadata: &Metadata) -> Self {
-        let mut brokers = BTreeSet::from_iter(metadata.brokers().iter().map(MetadataBroker::id));
-        for partition in metadata.topics().iter().flat_map(MetadataTopic::partitions) {
-            brokers.extend(partition.replicas());
-        }
-        Self { broker_settings: admin.broker_settings(metadata), known_brokers: brokers.len() }
-    }
-
     /// Returns the replication factor of every new topic, or `None` if it depends on whether the
     /// only known broker is really alone.
     pub(super) fn certain_factor(&self, options: &CreateTopics) -> Option<i32> {

@@ -17,7 +17,7 @@ use super::Audit;
 use super::scope::AuditScope;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
-use crate::postgres::jobs::LatestSession;
+use crate::postgres::jobs::latest_session::LatestSession;
 use crate::postgres::state::State;
 use crate::postgres::store::amend_state;
 use crate::postgres::store::receipts::{self, AuditProgress, ReceiptSource, UnaccountedRow};

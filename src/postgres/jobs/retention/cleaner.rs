@@ -20,7 +20,7 @@ use super::table::{CleanedTable, CleaningMethod};
 use super::work::{Cleaning, CleaningStep};
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{Connector, LOCK_NOT_AVAILABLE, RenewedSession, Settings};
-use crate::postgres::jobs::LatestSession;
+use crate::postgres::jobs::latest_session::LatestSession;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::StateFormat;

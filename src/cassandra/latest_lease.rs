@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tokio::sync::Mutex;
 
-use crate::cassandra::preflight::GroupConnection;
-use crate::cassandra::store::lease::Lease;
+use super::preflight::GroupConnection;
+use super::store::lease::Lease;
 use crate::primitives::failure::Failure;
 
 /// The lease of the latest session that this process has run with its current configuration. Clones
