@@ -64,8 +64,8 @@ impl TableGap {
                  ({detected}), and a backfill cannot send deleted rows"
             ),
             PossibleLossCause::UnknownDeletions => format!(
-                "the slot may not have streamed the table for a while ({detected}), and the \
-                 server's statistics cannot tell whether rows were deleted meanwhile"
+                "the slot may not have streamed the table for a while ({detected}), and \
+                 the server's statistics cannot tell whether rows were deleted meanwhile"
             ),
             PossibleLossCause::DeletedBeforePoll => format!(
                 "rows were deleted before polling could see them ({detected}): the server counts \
