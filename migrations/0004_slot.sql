@@ -36,16 +36,24 @@ END
 $pgoutbox$;
 
 -- Record the slot in the relay state.
-INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at,
-                            published_from, published_to, published_at)
-SELECT slot.slot_name,
-       control.system_identifier::text,
-       ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint,
-       slot.confirmed_flush_lsn,
-       nullif(current_setting('pgoutbox.began_at'), '')::timestamptz,
-       nullif(current_setting('pgoutbox.before'), '')::pg_snapshot,
-       nullif(current_setting('pgoutbox.before'), '')::pg_snapshot,
-       nullif(current_setting('pgoutbox.began_at'), '')::timestamptz
-FROM pg_replication_slots AS slot, pg_control_system() AS control
-WHERE slot.slot_name = $slot$
+-- A new relay also gets a random salt for its deduplication IDs.
+WITH created AS (
+    INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at,
+                                published_from, published_to, published_at)
+    SELECT slot.slot_name,
+           control.system_identifier::text,
+           ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint,
+           slot.confirmed_flush_lsn,
+           nullif(current_setting('pgoutbox.began_at'), '')::timestamptz,
+           nullif(current_setting('pgoutbox.before'), '')::pg_snapshot,
+           nullif(current_setting('pgoutbox.before'), '')::pg_snapshot,
+           nullif(current_setting('pgoutbox.began_at'), '')::timestamptz
+    FROM pg_replication_slots AS slot, pg_control_system() AS control
+    WHERE slot.slot_name = $slot$
+    ON CONFLICT DO NOTHING
+    RETURNING slot
+)
+INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home, published_of)
+SELECT slot || '/state', '', 0, '0/0', NULL, replace(gen_random_uuid()::text, '-', '')
+FROM created
 ON CONFLICT DO NOTHING;

@@ -25,7 +25,7 @@ use crate::postgres::store::{
     UnprocessedRows, shards, tables_with_event,
 };
 use crate::postgres::table::{Progress, Table};
-use crate::primitives::advice::{CHECK, RECOVER, RESEND};
+use crate::primitives::advice::{CHECK, INIT, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -286,9 +286,10 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
 }
 
 /// Explains that the request is stored, although `cause` has prevented the creation of the slot.
+/// The fix does not repeat the command, because a second `--skip` would skip the later events too.
 fn missing_slot_failure(cause: Failure) -> Failure {
     let fix = format!(
-        "{}; then repeat this command",
+        "{}; then create the slot with `{INIT} --url ADMIN`",
         cause.known_fix().unwrap_or(&format!("run `{CHECK}`"))
     );
     Failure::fixable("the recovery is requested, but has no slot yet").cause(cause).fix(fix)

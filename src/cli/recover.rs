@@ -235,10 +235,13 @@ impl RecoverArgs {
             ));
         }
 
+        // The plan is printed first, because it names the losses that the recovery acknowledges,
+        // even if a later step fails.
+        print_steps(&lines)?;
         if self.dry_run {
-            return print_steps(&lines);
+            return Ok(());
         }
-        lines.push(match recover::apply(plan).await? {
+        let next_step = match recover::apply(plan).await? {
             // The command must be repeated, because this request misses the rows that are written
             // from now until the publication exists.
             _ if lacks_publication => {
@@ -255,8 +258,8 @@ impl RecoverArgs {
                     ),
                 )
             }
-        });
-        print_steps(&lines)
+        };
+        print_steps(&[next_step])
     }
 }
 

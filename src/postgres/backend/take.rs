@@ -70,7 +70,13 @@ pub(super) struct Takeover {
 /// the state in `view`, but stores nothing.
 pub(super) fn plan_next_session(source: &PostgresConfig, view: &mut RelayView) -> SessionAction {
     let has_usable_slot = view.has_usable_slot();
-    next_session(source, &mut view.state, &view.catalog, has_usable_slot)
+    let had_slot = view.state.checkpoint.source == Source::Slot;
+    let action = next_session(source, &mut view.state, &view.catalog, has_usable_slot);
+    let has_abandoned_slot = had_slot && view.state.checkpoint.source == Source::Tables;
+    if has_abandoned_slot && let Some(stored) = view.stored.current_state() {
+        view.state.record_deletions_since(stored, &view.catalog);
+    }
+    action
 }
 
 impl Postgres {

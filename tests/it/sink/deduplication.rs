@@ -8,7 +8,9 @@ use tokio::sync::mpsc;
 
 use super::http::webhook_sink;
 use crate::common::webhook_server::WebhookServer;
-use crate::support::{Database, Relay, Server, Settings, with_stall_timeout};
+use crate::support::{
+    Database, Relay, Server, Settings, postgres_client, run_to_end, with_stall_timeout,
+};
 
 /// The ID that release 0.9.0 gives the row.
 const UNSALTED_ID: &str = "2f42e935b41faeacafb9ff1577e832b8";
@@ -102,6 +104,25 @@ async fn equal_rows_of_two_databases_have_different_ids() {
         let mut tenant = Tenant::new().await;
         tenant.settings = tenant.settings.clone().with("source.postgres.mode", mode);
         tenant.run_as_admin("init");
+        let id = tenant.deliver().await;
+        assert!(!ids.contains(&id), "{mode}: {id}");
+        ids.push(id);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relays_that_the_printed_sql_creates_have_different_ids() {
+    let mut ids = Vec::new();
+    for mode in ["wal", "wal", "table", "table"] {
+        let mut tenant = Tenant::new().await;
+        tenant.settings = tenant.settings.clone().with("source.postgres.mode", mode);
+        let script = tempfile::NamedTempFile::new().unwrap();
+        let printed = Relay::command(&tenant.settings, "init", &["--print"]);
+        std::fs::write(&script, printed.stdout).unwrap();
+        let mut psql = postgres_client("psql");
+        psql.args(["-X", "-v", "ON_ERROR_STOP=1", "-d", &tenant.database.admin_url(), "-f"]);
+        run_to_end(psql.arg(script.path()));
+
         let id = tenant.deliver().await;
         assert!(!ids.contains(&id), "{mode}: {id}");
         ids.push(id);

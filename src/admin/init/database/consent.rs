@@ -17,8 +17,24 @@ use crate::postgres::state::Deployment;
 use crate::postgres::store::relay_row::slot_typo;
 use crate::postgres::store::shards::members::Members;
 use crate::postgres::store::{RelayView, deployment};
-use crate::postgres::table::Table;
+use crate::postgres::table::{OtherStatus, Table};
 use crate::primitives::failure::Failure;
+
+/// Existing rows that may be undelivered, and about which the operator has not decided.
+struct UndecidedRows {
+    description: String,
+    /// How to decide without a terminal.
+    fix: String,
+}
+
+impl UndecidedRows {
+    /// Returns rows that a backfill would send as they are.
+    fn unsent(description: String) -> Self {
+        let fix = "to send them before new events, repeat this command with `--existing send`; if \
+                   something else has delivered them, with `--existing skip`";
+        Self { description, fix: fix.to_owned() }
+    }
+}
 
 impl Init<'_> {
     /// Warns of the tables that could stop a logical subscriber, and fails unless the operator
@@ -60,19 +76,19 @@ impl Init<'_> {
         if self.options.backfill.is_some() {
             return Ok(());
         }
-        let Some(rows) = self.describe_undecided_rows(stored_shards).await? else { return Ok(()) };
+        let Some(rows) = self.find_undecided_rows(stored_shards).await? else { return Ok(()) };
         // A trial that only prints delivers nothing, so skipping rows loses no event.
         if Deployment::of(self.context.config).is_printing_trial() {
             self.backfill_choice.set(Some(false));
             return Ok(());
         }
 
-        let Ok(should_backfill) = self.observer.choose_backfill(&rows)?.await else {
-            let message = format!("found {rows} that may be undelivered, so nothing was changed");
-            let failure = Failure::fixable(message).fix(
-                "to send them before new events, repeat this command with `--existing send`; if \
-                 something else has delivered them, with `--existing skip`",
+        let Ok(should_backfill) = self.observer.choose_backfill(&rows.description)?.await else {
+            let message = format!(
+                "found {} that may be undelivered, so nothing was changed",
+                rows.description
             );
+            let failure = Failure::fixable(message).fix(rows.fix);
             // The rows may be the backlog of an existing relay whose name is mistyped.
             let Context { config, session, .. } = self.context;
             return Err(match self.context.view().await? {
@@ -84,12 +100,11 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Describes the existing rows of all shards that need a choice, or returns `None` if there are
-    /// none.
-    async fn describe_undecided_rows(
+    /// Returns the existing rows of all shards that need a choice, or `None` if there are none.
+    async fn find_undecided_rows(
         &mut self,
         stored_shards: &Members,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<UndecidedRows>, Failure> {
         let Context { config, session, .. } = self.context;
         // A relay without `slot` stores no position, and only ever reads new rows.
         if config.source.slot.is_none() {
@@ -98,6 +113,7 @@ impl Init<'_> {
 
         // A count is `None` if it is unknown for any shard.
         let mut row_counts = BTreeMap::<TableName, Option<u64>>::new();
+        let mut with_other_status = None;
         for shard in &config.all_shards() {
             let init = self.for_shard(shard);
             let tables = match init.context.view().await? {
@@ -108,7 +124,8 @@ impl Init<'_> {
                             .await
                             .is_some()
                     {
-                        return Ok(Some("rows that a trial has printed or skipped".to_owned()));
+                        let description = "rows that a trial has printed or skipped".to_owned();
+                        return Ok(Some(UndecidedRows::unsent(description)));
                     }
                     init.undecided_added_tables(&view)
                 }
@@ -123,12 +140,35 @@ impl Init<'_> {
                 let rows = init.count_existing_rows(&table).await?;
                 let total = row_counts.entry(table.name.clone()).or_insert(Some(0));
                 *total = total.zip(rows).map(|(total, rows)| total + rows);
+                if with_other_status.is_none() {
+                    with_other_status = init.find_rows_with_other_status(&table).await?;
+                }
             }
         }
 
         row_counts.retain(|_, rows| *rows != Some(0));
+        if row_counts.is_empty() {
+            return Ok(with_other_status);
+        }
         let description = describe_row_counts(row_counts.iter().map(|(name, rows)| (name, *rows)));
-        Ok((!row_counts.is_empty()).then_some(description))
+        Ok(Some(UndecidedRows::unsent(description)))
+    }
+
+    /// Returns the rows of `table` whose status is neither `unsent` nor `sent`, if there are any.
+    async fn find_rows_with_other_status(
+        &self,
+        table: &Table,
+    ) -> Result<Option<UndecidedRows>, Failure> {
+        let Some(other) = OtherStatus::of(table).filter(|_| table.may_select()) else {
+            return Ok(None);
+        };
+        let Some(rows) = other.describe(self.context.session).await? else { return Ok(None) };
+        // A backfill reads the table, so a new status takes effect as it does for a polling relay.
+        let status_fix = other.fix(SourceMode::Table);
+        Ok(Some(UndecidedRows {
+            description: format!("{rows} in {}", table.name),
+            fix: format!("{status_fix}; then repeat this command with `--existing send`"),
+        }))
     }
 
     /// Returns the tables whose existing rows need a choice, for a relay without stored state.

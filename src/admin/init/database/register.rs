@@ -9,11 +9,11 @@ use super::existing::ExistingRows;
 use super::{APPLICATION_NAME, Init};
 use crate::admin::connection;
 use crate::admin::due_slot::DueSlot;
-use crate::config::SourceMode;
+use crate::config::{Origin, SourceMode};
 use crate::postgres::client::{self, HasSqlState as _, SqlSession, SqlState, functions};
 use crate::postgres::preflight::{self, Context, Decision};
 use crate::postgres::replication::slot::{self, CreatedSlot};
-use crate::postgres::state::{Deployment, Membership, Source, State};
+use crate::postgres::state::{Deployment, Membership, Repair, Source, State};
 use crate::postgres::store;
 use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::relay_row::{created_slot, relays, slot_typo};
@@ -311,12 +311,24 @@ impl Init<'_> {
         let Some(RelayView { stored, mut state, catalog, .. }) = self.context.view().await? else {
             return Err(Failure::fixable(format!("relay `{name}` was dropped during its setup")));
         };
+        // Another instance has found the new slot, and may be streaming from it already.
+        if state.checkpoint.source == Source::Slot {
+            return transaction.commit_without_saving().await;
+        }
+
         // Creating the state has raised the epoch to 1, and each session raises it further.
         let has_relay_started = stored.row.epoch > 1;
         if has_rows_before_slot || has_relay_started {
             // Rows from before the slot may still have to be sent. `attach_slot` pins every table,
             // so that a backfill reads them.
             state.attach_slot(position);
+            if self.context.config.source.origin == Origin::None {
+                // A backfill would also send the rows of other origins, and nobody has asked for
+                // one. The relay reports the rows as a gap instead.
+                for oid in state.table_oids() {
+                    state.edit_pin(oid, |pin| pin.repair = Repair::Backfill);
+                }
+            }
         } else {
             // Starting directly at the slot skips the existing rows, so the audit must expect
             // receipts only for later ones.

@@ -21,6 +21,7 @@ use crate::postgres::store::{lease, resend_job};
 use crate::postgres::table::Progress;
 use crate::primitives::advice::{CHECK, INIT, PARKED_LIST, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
 /// The configuration and the stored state of each old and each new shard.
@@ -329,6 +330,11 @@ impl<'a> Handover<'a> {
         state.inherit_receipt_horizons(&old_states().collect::<Vec<_>>());
         // `at` is the time before which every committed row is processed.
         state.checkpoint.at = old_states().filter_map(|old| old.checkpoint.at.clone()).min();
+
+        // A possible loss stays reported until an operator acknowledges it.
+        for loss in old_states().flat_map(|old| old.possible_losses(Timestamp::now())) {
+            state.record_possible_loss(loss);
+        }
 
         let registry = state.registry_mut();
         let old_count = u32::try_from(self.old.len()).unwrap_or(u32::MAX);

@@ -197,6 +197,21 @@ async fn rows_committed_while_the_slot_is_created_are_sent(server: Server) {
     }
 }
 
+/// A backfill cannot tell the origin of a row, so it waits for the operator.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_origin_filter_makes_a_concurrent_row_a_gap() {
+    let delayed = DelayedSlot::new(Server::Newest).await;
+    let settings = stdout_settings(&delayed.database).with("source.postgres.origin", "none");
+    let mut init = delayed.start_init(&settings);
+    delayed.insert_during_creation().await;
+    delayed.blocker.run("COMMIT").await;
+    assert!(init.wait_exit().await.success(), "{}", init.whole_log());
+
+    let mut relay = Relay::streaming(&settings).await;
+    relay.wait_status("the gap", |status| status["monitor"]["gaps"][0].is_object()).await;
+    assert!(relay.printed().is_empty());
+}
+
 async fn rows_committed_during_a_killed_init_are_sent(server: Server) {
     let delayed = DelayedSlot::new(server).await;
     let settings = stdout_settings(&delayed.database);

@@ -12,6 +12,8 @@ use crate::support::{Relay, wait_while_progressing};
 scenarios!(
     deletions_in_a_gap_fire_an_alert_until_it_is_acknowledged,
     a_gap_with_reset_statistics_is_a_possible_loss,
+    deletions_after_a_lost_slot_are_reported_by_the_polling_relay,
+    a_possible_loss_survives_a_reshard,
     only_deletions_beyond_those_of_retention_count,
     polling_reports_rows_that_are_deleted_at_once,
 );
@@ -65,6 +67,32 @@ async fn a_gap_with_reset_statistics_is_a_possible_loss(fixture: Fixture) -> Sce
     fixture.run_sql("SELECT pg_stat_reset()").await;
     let _relay = fixture.start_relay().await;
     expect_equal(&stored_losses(&fixture).await, &["outbox unknown_deletions"])
+}
+
+async fn deletions_after_a_lost_slot_are_reported_by_the_polling_relay(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    assert!(fixture.start_relay().await.terminate().await.success());
+    fixture.database.drop_slots().await;
+    write_and_delete(&fixture, "outbox", 1).await;
+
+    fixture.set_source_option("mode", "table");
+    let mut relay = fixture.start_relay().await;
+    relay.wait_status("the alert", has_gap_alert).await;
+    expect_equal(&stored_losses(&fixture).await, &["outbox deleted_in_gap"])
+}
+
+async fn a_possible_loss_survives_a_reshard(mut fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.run_sql(UNPUBLISH_OUTBOX).await;
+    write_and_delete(&fixture, "outbox", 1).await;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    let _relay = fixture.start_relay().await;
+
+    fixture.settings = fixture.settings.clone().with_shards(2);
+    fixture.admin_command(&["reshard", "--to", "2"]);
+    expect_equal(&stored_losses(&fixture).await, &["outbox deleted_in_gap"; 2])
 }
 
 /// Both tables have a gap. `clean` deletes from the first, and the application from the second.

@@ -17,6 +17,7 @@ use crate::support::{Relay, code_spans, wait_until};
 
 scenarios!(
     rows_with_another_status_are_reported_and_kept,
+    init_needs_a_choice_for_rows_with_another_status,
     init_on_a_terminal_offers_to_send_rows_with_another_status,
     a_row_that_is_reset_after_the_backfill_is_kept,
     one_of_many_rows_that_is_reset_is_kept,
@@ -73,6 +74,18 @@ async fn rows_with_another_status_are_reported_and_kept(mut fixture: Fixture) ->
     fixture.run_sql(code_spans(fix).last().unwrap()).await;
     fixture.clean_until_empty("outbox").await;
     Ok(())
+}
+
+async fn init_needs_a_choice_for_rows_with_another_status(mut fixture: Fixture) -> ScenarioResult {
+    insert_rows_with_each_status(&mut fixture).await;
+    fixture.run_sql("DELETE FROM outbox WHERE status = 'PENDING'").await;
+    let (is_ok, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
+    expect_equal(&is_ok, &false)?;
+
+    let (_, fix) = output.split_once("to send them:").ok_or(output.clone())?;
+    fixture.run_sql(code_spans(fix).first().unwrap()).await;
+    fixture.admin_command(&["init", "--existing", "send"]);
+    expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
 /// The table has neither an order column nor a transaction ID column. Event 3 is deleted, so only
