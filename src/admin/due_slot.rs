@@ -117,6 +117,7 @@ impl DueSlot<'_> {
             match view.stored.current_state().cloned() {
                 Some(mut state) => {
                     state.checkpoint.owns_slot = true;
+                    state.checkpoint.awaits_wal_mode = true;
                     transaction.commit(&state).await?;
                 }
                 None => transaction.commit_without_saving().await?,
@@ -125,6 +126,8 @@ impl DueSlot<'_> {
         }
 
         view.state.attach_slot(position);
+        // This records the tables' deletions, with which those of a later gap are compared.
+        view.state.reconcile(source, &view.catalog);
         record_slot(session, name, position).await?;
         fence_and_commit(transaction, view).await.map(|()| NextStep::Done)
     }

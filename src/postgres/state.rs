@@ -295,6 +295,7 @@ impl State {
         checkpoint.round = None;
         // This flag schedules the relay's slot for dropping, which must not happen to the new slot.
         checkpoint.discards_slot = false;
+        checkpoint.awaits_wal_mode = false;
     }
 
     /// Switches from the slot to reading the tables, and schedules the slot for dropping.
@@ -305,6 +306,7 @@ impl State {
         // must be dropped rather than read again.
         checkpoint.owns_slot = true;
         checkpoint.discards_slot = true;
+        checkpoint.awaits_wal_mode = false;
         // The slot will repeat no more rows. This forgets the completed backfills, and pins the
         // tables whose backfill must run again.
         self.end_overlap();

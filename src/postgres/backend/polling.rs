@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::Postgres;
 use super::source::PostgresSource;
@@ -137,6 +137,7 @@ async fn check_replication_login(settings: Settings) -> Result<(), Failure> {
 ///   slot is left over from WAL mode, and is dropped. In WAL mode, the flag is set here for the
 ///   slot that the session will create.
 /// - `discards_slot` says that the slot must be dropped even if it is not lost. It is cleared here.
+/// - `awaits_wal_mode` says that a usable slot stays even in table mode.
 async fn dispose_of_slot(
     session: &SqlSession,
     owner: &mut StateOwner,
@@ -150,10 +151,17 @@ async fn dispose_of_slot(
     };
     // A slot of this name may also belong to another database or output plugin. It is then not
     // local, and is left alone.
-    if slot::describe(session, name)
-        .await?
-        .is_some_and(|slot| slot.is_local_pgoutput() && is_obsolete(&slot))
-    {
+    let found = slot::describe(session, name).await?.filter(SlotInfo::is_local_pgoutput);
+    let is_usable = found.as_ref().is_some_and(|slot| !slot.is_lost());
+    if mode == SourceMode::Table && checkpoint.awaits_wal_mode && is_usable {
+        let fix = format!(
+            "reload the relay with `mode: wal`, or run `SELECT pg_drop_replication_slot('{name}')` to keep polling"
+        );
+        warn!(slot = name, fix, "the server retains WAL for an unfinished switch to WAL mode");
+        return Ok(());
+    }
+
+    if found.as_ref().is_some_and(is_obsolete) {
         // The drop is conditional on this session still owning the state, so that a process that
         // was suspended here cannot drop its successor's slot.
         match slot::drop_slot(session, name, &owner.claim.lock_epoch_sql()).await {
@@ -179,6 +187,7 @@ async fn dispose_of_slot(
         .update(session, |state| {
             state.checkpoint.owns_slot = mode == SourceMode::Wal;
             state.checkpoint.discards_slot = false;
+            state.checkpoint.awaits_wal_mode = false;
         })
         .await
 }

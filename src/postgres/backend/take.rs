@@ -27,7 +27,7 @@ use crate::postgres::store::relay_row::salt;
 use crate::postgres::store::{
     RelayView, StateOwner, StateTransaction, TableGap, deployment, parked,
 };
-use crate::postgres::table::{Catalog, ServerRun};
+use crate::postgres::table::{Catalog, ServerRun, TableStatistics};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -70,13 +70,22 @@ pub(super) struct Takeover {
 /// the state in `view`, but stores nothing.
 pub(super) fn plan_next_session(source: &PostgresConfig, view: &mut RelayView) -> SessionAction {
     let has_usable_slot = view.has_usable_slot();
-    let had_slot = view.state.checkpoint.source == Source::Slot;
-    let action = next_session(source, &mut view.state, &view.catalog, has_usable_slot);
-    let has_abandoned_slot = had_slot && view.state.checkpoint.source == Source::Tables;
-    if has_abandoned_slot && let Some(stored) = view.stored.current_state() {
-        view.state.record_deletions_since(stored, &view.catalog);
+    next_session(source, &mut view.state, &view.catalog, has_usable_slot)
+}
+
+/// Records the possible losses of a relay that switches to polling without having drained its slot,
+/// because that is lost. Does nothing for any other relay.
+async fn record_deletions_in_lost_slot(
+    session: &SqlSession,
+    view: &mut RelayView,
+) -> Result<(), Failure> {
+    let Some(stored) = view.stored.current_state() else { return Ok(()) };
+    if stored.checkpoint.source == Source::Slot && view.state.checkpoint.source == Source::Tables {
+        let tables = Vec::from_iter(view.catalog.tables.values().map(AsRef::as_ref));
+        let statistics = TableStatistics::read(session, &tables).await?;
+        view.state.record_deletions_since(stored, &tables, &statistics);
     }
-    action
+    Ok(())
 }
 
 impl Postgres {
@@ -125,6 +134,7 @@ impl Postgres {
 
         // Until `StateOwner::take` below, the state changes only in memory.
         deployment::record_takeover(session, context.config, &view.stored, &mut view.state).await?;
+        record_deletions_in_lost_slot(session, &mut view).await?;
         if let Some(stream) = stream {
             view.state.checkpoint.begin_stream(stream)?;
             view.state.note_streamed_tables(&view.catalog);

@@ -48,6 +48,11 @@ pub struct Checkpoint {
     /// Whether the relay has given up that slot when it switched to reading the tables. The slot
     /// must then be dropped, and not read again.
     pub discards_slot: bool,
+    /// Whether a command has created the slot for a switch to WAL mode while a process still
+    /// polls. That process must keep the slot, which alone has the rows that were deleted
+    /// since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_wal_mode: bool,
     /// If the server cannot decode a WAL record that precedes this position, the relay may replace
     /// its slot. `pgoutbox recover` sets it to the end of the WAL.
     pub replace_before: Lsn,

@@ -125,9 +125,13 @@ impl State {
 
     /// Records a possible loss for each table whose rows may have been deleted since the state
     /// `stored` was written. Call it if the slot was lost meanwhile, which is a gap in every table.
-    pub fn record_deletions_since(&mut self, stored: &Self, catalog: &Catalog) {
-        let Some(statistics) = &catalog.statistics else { return };
-        for table in catalog.tables.values().filter(|table| stored.entry(table.oid).is_some()) {
+    pub fn record_deletions_since(
+        &mut self,
+        stored: &Self,
+        tables: &[&Table],
+        statistics: &TableStatistics,
+    ) {
+        for table in tables.iter().filter(|table| stored.entry(table.oid).is_some()) {
             let watch = stored.registry.deletions.get(&table.oid).cloned().unwrap_or_default();
             if let Some(cause) = watch.find_loss(table, statistics) {
                 let table = Some(table.name.clone());

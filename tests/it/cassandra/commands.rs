@@ -60,7 +60,8 @@ async fn a_wrong_setting_gets_one_error_with_a_fix() {
 #[test]
 fn postgresql_only_commands_fail_with_one_line() {
     let source = json!({"contact_points": "127.0.0.1:1", "keyspace": "k", "group": "g", "topics": "t", "partitions": 1});
-    let settings = Settings::from(json!({"source": {"cassandra": source}}));
+    let settings =
+        Settings::from(json!({"source": {"cassandra": source}, "sinks": {"out": {"stdout": {}}}}));
     for line in ["recover", "verify", "tail", "init --inbox", "init --notify"] {
         assert_eq!(
             assert_fails_with(&settings, line, &["needs PostgreSQL"]).lines().count(),

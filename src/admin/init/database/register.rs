@@ -336,6 +336,9 @@ impl Init<'_> {
             state.checkpoint.position = position;
             self.reset_receipt_horizon(&mut state, &catalog).await?;
         }
+        // Now that the relay has a slot, this records the tables' deletions, with which those of a
+        // later gap are compared.
+        state.reconcile(&self.context.config.source, &catalog);
         store::record_slot(session, name, position).await?;
         transaction.take_ownership(&mut state, &catalog).await?;
         transaction.commit(&state).await

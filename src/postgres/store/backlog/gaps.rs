@@ -73,10 +73,11 @@ impl TableGap {
             ),
         };
         let remedy = match loss.cause {
-            PossibleLossCause::DeletedBeforePoll => {
-                "leave the deleting to `retention`, or set `source.postgres.mode: wal`; then "
-            }
-            _ => "",
+            PossibleLossCause::DeletedBeforePoll => format!(
+                "if the relay still polls, leave the deleting to `retention`, or set \
+                 `source.postgres.mode: wal`, run `{INIT} --url ADMIN` and reload; then "
+            ),
+            _ => String::new(),
         };
         Self {
             table: loss.table.as_ref().map(ToString::to_string),

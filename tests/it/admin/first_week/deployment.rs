@@ -162,6 +162,12 @@ impl Deployment {
         self.is_initialized = true;
     }
 
+    /// Runs `init` for a table whose rows another relay has delivered.
+    pub(super) async fn init_skipping_existing_rows(&mut self) {
+        init(&self.database, &self.settings, &["--existing", "skip"]).await;
+        self.is_initialized = true;
+    }
+
     pub(super) async fn restart_postgres(&mut self) {
         let postgres = self.private_postgres.as_mut().expect("a private PostgreSQL");
         assert!(postgres.stop("fast").has_stopped);

@@ -126,7 +126,7 @@ cases! {
             }
             let (has_passed, report) = verify(&it.settings, &["--migration"]);
             assert!(has_passed, "{report:#}");
-            it.init().await;
+            it.init_skipping_existing_rows().await;
         },
     }
 }

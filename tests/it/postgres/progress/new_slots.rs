@@ -125,13 +125,17 @@ async fn a_transient_event_after_init_for_a_switch_from_polling_is_delivered(
 async fn init_for_a_switch_lets_a_running_relay_continue(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("mode", "table");
     fixture.admin_command(&["init"]);
-    let relay = fixture.start_relay().await;
+    let mut relay = fixture.start_relay().await;
     fixture.set_source_option("mode", "wal");
     fixture.admin_command(&["init"]);
 
     fixture.insert_event(1).await;
     expect_first_deliveries(&relay, &[1]).await?;
     insert_transient_event(&fixture, 2).await;
+
+    // `recover` makes the polling relay start a new session, which must keep the slot.
+    fixture.admin_command(&["recover"]);
+    relay.wait_for_log(&["unfinished switch to WAL mode"]).await;
     relay.reload(&fixture.settings);
     stream_last_event(&fixture, &relay, 3).await;
     expect_first_deliveries(&relay, &[1, 2, 3]).await
