@@ -222,8 +222,8 @@ async fn init_publishes_no_table_whose_updates_would_fail(server: Server) {
     let publication =
         format!("CREATE PUBLICATION {} WITH (publish_via_partition_root)", database.name());
     database.sql().run(&format!("{CREATE_OUTBOX}; {publication}; {INSERT}")).await;
-    let output =
-        Relay::command(&Settings::stdout(&database), "init", &["--url", &database.admin_url()]);
+    let arguments = ["--url", &database.admin_url(), "--existing", "send"];
+    let output = Relay::command(&Settings::stdout(&database), "init", &arguments);
     assert!(String::from_utf8_lossy(&output.stderr).contains("replica identity"), "{output:?}");
     // This update would fail if `init` had added the table to the publication.
     database.sql().run("UPDATE outbox SET type = 'changed'").await;

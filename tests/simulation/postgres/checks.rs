@@ -60,6 +60,8 @@ pub struct RowFacts {
     pub is_delivered: bool,
     /// The slot will not deliver the row, through no fault of the relay.
     pub is_only_in_table: bool,
+    /// The row's latest delivery was a repeat by a release that ignores the position `streamed`.
+    pub was_replayed_by_old_release: bool,
     /// The row may be delivered out of order. Either the application deleted it, so that a
     /// backfill cannot read it, or the slot missed it and its table has no column by which a
     /// backfill could sort.
@@ -143,6 +145,8 @@ impl World<'_> {
             "row {overtook:?} has overtaken row {id}"
         );
 
+        let is_repeat = self.facts[id].is_delivered;
+        self.facts[id].was_replayed_by_old_release = is_repeat && !self.knows_streamed;
         self.facts[id].is_delivered = true;
         self.last_records.insert((rows[id].table.oid(), rows[id].key), id);
         Ok(())
@@ -182,6 +186,12 @@ impl World<'_> {
         let rows = &self.server.rows;
         let data = &self.server.data;
         for &last in self.last_records.values() {
+            // After a server crash, an old release replays its slot from far back. Only that slot
+            // can complete the keys that it has rewound, so nothing can if it is lost meanwhile.
+            if self.facts[last].was_replayed_by_old_release && self.was_slot_disturbed {
+                continue;
+            }
+
             let table = rows[last].table;
             let key = rows[last].key;
             // A failover may have lost the commit of a row that was already delivered.
