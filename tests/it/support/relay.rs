@@ -133,6 +133,12 @@ impl Relay {
         assert!(output.status.success(), "init: {}", combined_output(&output));
     }
 
+    /// Like [`Self::init`], for tables that have rows. `choice` is `send` or `skip`.
+    pub(crate) fn init_with_existing(settings: &Settings, admin_url: &str, choice: &str) {
+        let output = Self::command(settings, "init", &["--url", admin_url, "--existing", choice]);
+        assert!(output.status.success(), "init: {}", combined_output(&output));
+    }
+
     /// Like [`Self::init`], for tables whose existing rows are not to be sent.
     pub(crate) fn init_skipping_rows(settings: &Settings, admin_url: &str) {
         let output = Self::command(settings, "init", &["--url", admin_url, "--existing", "skip"]);

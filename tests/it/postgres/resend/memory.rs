@@ -45,7 +45,7 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     topics.create("order", 3, 1, &[("message.timestamp.type", "LogAppendTime")]).await;
     let settings = Settings::new(&database, &topics);
     // `init` records the existing rows as processed, so only the resend sends them.
-    Relay::init(&settings, &database.admin_url());
+    Relay::init_with_existing(&settings, &database.admin_url(), "skip");
     let relay = Relay::streaming(&settings).await;
     let writing = Arc::new(AtomicBool::new(true));
     let writer =

@@ -60,7 +60,7 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
 /// Runs `init`, schema migrations, `recover`, `reshard` and `drop`. The role `app` owns the outbox,
 /// and `admin` has the privileges that a managed service grants.
 async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
-    let cluster = PrivatePostgres::start(server, &[]).await;
+    let cluster = PrivatePostgres::start(server, &[("max_slot_wal_keep_size", "10GB")]).await;
     let mut fixture = Fixture::uninitialized_on(&cluster).await;
     let name = fixture.database.name().to_owned();
     fixture.run_sql(&format!(

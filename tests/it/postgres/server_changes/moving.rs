@@ -18,7 +18,7 @@ async fn upgrading_a_server_before_version_17_delivers_each_event_once() {
     let cluster = new.cluster();
     let url = fixture.database.relay_url_at(cluster.port());
     fixture.settings = fixture.settings.with("source.postgres.url", url);
-    Relay::init(&fixture.settings, &cluster.url(name));
+    Relay::init_with_existing(&fixture.settings, &cluster.url(name), "skip");
     let _relay = Relay::streaming(&fixture.settings).await;
     insert_on(&cluster.connect(name).await, 4..=6).await;
     fixture.assert_delivered_exactly_once_up_to(6);

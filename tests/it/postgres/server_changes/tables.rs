@@ -59,7 +59,7 @@ async fn a_partition_detached_before_its_rows_are_read_halts_the_relay(server: S
     fixture.apply_fix(&format!("`{}`", fix.last().unwrap())).await;
     let tables = json!([{"table": "public.outbox"}, {"table": "public.later"}]);
     fixture.settings = fixture.settings.with("source.postgres.tables", tables);
-    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    Relay::init_with_existing(&fixture.settings, &fixture.database.admin_url(), "send");
     let _relay = Relay::streaming(&fixture.settings).await;
     fixture.assert_delivered_up_to(3);
     fixture.insert(4..=4).await;
