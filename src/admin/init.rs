@@ -162,7 +162,7 @@ pub fn plan<'a>(
 
 /// Creates the missing objects and reports each object that it creates, finds or grants.
 pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
-    let result = database::run_steps(plan, observer).await;
+    let result = Box::pin(database::run_steps(plan, observer)).await;
     result
         .map_err(|failure| with_privilege_fix(failure, plan.config, plan.options))
         .map_err(|failure| keep_backfill_in_fix(failure, plan.options))

@@ -241,7 +241,7 @@ impl RecoverArgs {
         if self.dry_run {
             return Ok(());
         }
-        let next_step = match recover::apply(plan).await? {
+        let next_step = match Box::pin(recover::apply(plan)).await? {
             // The command must be repeated, because this request misses the rows that are written
             // from now until the publication exists.
             _ if lacks_publication => {

@@ -86,6 +86,7 @@ pub struct Effects {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "one value at a time, never stored")]
 pub enum Query {
     /// Count the rows inserted into or updated in the relations with these OIDs. The count reveals
     /// writes that produce no event.
