@@ -222,6 +222,7 @@ source:
     max_event_size: 1MiB
 parking: {max_attempts: 5}
 alerts: {rules: [{lag_seconds: {above: 1m}}]}
+sinks: {example: {stdout: {}}}
 ---
 source:
   cassandra:
@@ -233,8 +234,10 @@ source:
     topics: orders
     partitions: 1
     buckets: {pool: [a, b]}
+sinks: {example: {stdout: {}}}
 ---
 source: {postgres: {url: "postgres://relay@127.0.0.1/example", slot: example, shard: {index: 0, of: 2, column: aggregate_id}}}
+sinks: {example: {stdout: {}}}
 ---
 source:
   postgres:
