@@ -128,6 +128,7 @@ pub static ACTIONS: &[Action] = actions![
     bulk::switch_protocol 8,
     parking::unrouted 18,
     parking::oversized 18,
+    parking::delete_oversized 18,
     parking::invalid 18,
     parking::unpark 12,
     parking::skip 50,

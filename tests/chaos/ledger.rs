@@ -55,6 +55,8 @@ pub struct Event {
     pub has_sequence: bool,
     /// Whether that sequence has a `CACHE`, so that its values do not follow insertion order.
     pub has_cached_sequence: bool,
+    /// Whether the application has deleted the row, at once or later.
+    pub is_row_deleted: bool,
     pub outcome: Outcome,
     /// The earliest time at which a scheduled event may be delivered. Such an event is first
     /// scheduled for the next day, and this is `None` until the walk gives it an earlier time.

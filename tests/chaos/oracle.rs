@@ -154,9 +154,13 @@ impl Walk<'_> {
     /// is stored with it.
     pub fn read_parked_events(&mut self) -> Result<BTreeMap<RelayAndEvent, bool>> {
         // The first number in a slot's name is the relay's index. The values are joined, because an
-        // array's own text form would escape the quotes in a payload.
-        let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, \
-                   array_to_string(column_values, ',') FROM pgoutbox.parked";
+        // array's own text form would escape the quotes in a payload. An oversized payload is in a
+        // second row.
+        let sql = "SELECT substring(event.slot, '[0-9]+'), event.event_type, event.fate, \
+                   array_to_string(event.column_values || value_row.column_values, ',') \
+                   FROM pgoutbox.parked AS event LEFT JOIN pgoutbox.parked AS value_row \
+                   ON (value_row.slot, value_row.commit_lsn, value_row.ordinal) \
+                    = (event.slot || '/values/state', event.commit_lsn, event.ordinal)";
         let mut parked = BTreeMap::new();
         let now = self.step_and_time();
         for row in self.sql.rows(sql)? {

@@ -20,7 +20,6 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::common::blocking::pause_ms;
-use crate::ledger::Kind;
 use crate::options::required_env;
 use crate::relay::{Instance, Shard};
 use crate::walk::Walk;
@@ -338,7 +337,7 @@ impl Walk<'_> {
                 // A table that was renamed since cannot be identified, so any table counts.
                 let is_named = |name: &str| text(&gap["table"]).rsplit('.').next() == Some(name);
                 let table = self.tables.iter().position(|it| is_named(&it.name));
-                let mut deleted = self.events.iter().filter(|it| it.kind == Kind::Deleted);
+                let mut deleted = self.events.iter().filter(|it| it.is_row_deleted);
                 if !deleted.any(|event| table.is_none() || event.source == table) {
                     return Err(format!("false alarm: no row was deleted, but {gap}").into());
                 }

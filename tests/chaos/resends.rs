@@ -218,7 +218,7 @@ impl Walk<'_> {
             ) {
                 disturbances.insert(Disturbance::Rejection(event.key.clone()));
             }
-            if event.kind == Kind::Deleted || event.outcome == Outcome::LostInFailover {
+            if event.is_row_deleted || event.outcome == Outcome::LostInFailover {
                 disturbances.insert(Disturbance::Deletion(event.key.clone()));
             }
             if event.obligations.get(&relay).is_some_and(|obligation| obligation.was_parked) {

@@ -92,6 +92,7 @@ impl Walk<'_> {
             // whether its sequence has a `CACHE`.
             has_sequence: table.is_some_and(|table| table.shape.seq),
             has_cached_sequence: table.is_some_and(|table| table.has_cached_sequence),
+            is_row_deleted: kind == Kind::Deleted,
             outcome: Outcome::Uncommitted,
             // `due` is set once an action gives a scheduled event its delivery time, and
             // `obligations` is filled by `record_commit`.

@@ -40,6 +40,40 @@ pub fn oversized(walk: &mut Walk, _: usize) -> Result<bool> {
     write_one_event(walk, Kind::Oversized(walk.generation))
 }
 
+/// Writes an event that exceeds `max_event_size`, and deletes its row once every relay has parked
+/// it with its payload. The event gets no exemption, so it must later arrive from that copy.
+pub fn delete_oversized(walk: &mut Walk, _: usize) -> Result<bool> {
+    // Earlier releases cannot read the copy.
+    if walk.options.old_binary.is_some() {
+        return Ok(false);
+    }
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
+    let number = walk.events.len();
+    if !walk.write_to(Some(table), Kind::Oversized(walk.generation), /* count */ 1)? {
+        return Ok(false);
+    }
+
+    let relays = walk.live_relays();
+    let mut is_copied = false;
+    // A fault can keep a relay from parking the event.
+    let seconds = if walk.faults.is_empty() { 10 } else { 2 };
+    outage::wait_up_to_seconds(seconds, || {
+        let has_payload = walk.read_parked_events().unwrap_or_default();
+        is_copied = relays.iter().all(|&relay| has_payload.get(&(relay, number)) == Some(&true));
+        Ok(is_copied)
+    })?;
+    if !is_copied {
+        return Ok(false);
+    }
+
+    let name = &walk.tables[table].name;
+    let event_type = walk.events[number].event_type();
+    let delete = format!("DELETE FROM {name} WHERE event_type = '{event_type}'");
+    let is_deleted = walk.run_as_application(&delete)?;
+    walk.events[number].is_row_deleted = is_deleted;
+    Ok(is_deleted)
+}
+
 /// Writes an event that violates its JSON Schema. That is impossible in a walk with the old binary,
 /// whose configuration has no schemas.
 pub fn invalid(walk: &mut Walk, _: usize) -> Result<bool> {
