@@ -159,9 +159,10 @@ impl Init<'_> {
         &self,
         table: &Table,
     ) -> Result<Option<UndecidedRows>, Failure> {
-        let Some(other) = OtherStatus::of(table).filter(|_| table.may_select()) else {
+        if !table.may_select() {
             return Ok(None);
-        };
+        }
+        let Some(other) = OtherStatus::of(table) else { return Ok(None) };
         let Some(rows) = other.describe(self.context.session).await? else { return Ok(None) };
         // A backfill reads the table, so a new status takes effect as it does for a polling relay.
         let status_fix = other.fix(SourceMode::Table);

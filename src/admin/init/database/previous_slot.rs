@@ -131,14 +131,16 @@ impl Init<'_> {
             return Err(failure);
         }
 
-        let Some(position) = found.confirmed_flush_lsn.filter(|_| !found.is_lost()) else {
-            let message = format!("slot `{name}` was invalidated before its setup had finished");
-            return Err(Failure::fixable(message).fix(format!(
-                "run `SELECT pg_drop_replication_slot({})`, and repeat this command",
-                literal(name)
-            )));
-        };
-        Ok((found, position))
+        if let Some(position) = found.confirmed_flush_lsn
+            && !found.is_lost()
+        {
+            return Ok((found, position));
+        }
+        let message = format!("slot `{name}` was invalidated before its setup had finished");
+        Err(Failure::fixable(message).fix(format!(
+            "run `SELECT pg_drop_replication_slot({})`, and repeat this command",
+            literal(name)
+        )))
     }
 
     /// Waits until the previous slot has confirmed `position`, at which the slot `name` starts.
