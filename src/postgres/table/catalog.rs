@@ -18,7 +18,7 @@ use super::column::TableColumn;
 use super::history::{ColumnHistory, ColumnResolver, CurrentColumns, StoredHistories};
 use super::{ShardKey, Table, TableStatistics, UnorderedSequence, hold_failure};
 use crate::config::{ColumnConfig, PostgresConfig, SourceMode, TableConfig};
-use crate::outbox::{Column, Role, Shape};
+use crate::outbox::{Column, ColumnBindings, Role, Shape};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::publication::{self, Family};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
@@ -178,7 +178,9 @@ impl Catalog {
         Ok(())
     }
 
-    /// Describes one configured table again. If it no longer exists, its last description remains.
+    /// Describes one configured table again. If it was renamed, it keeps its configured name here,
+    /// under which its remaining rows are delivered. If it was dropped, its last description
+    /// remains.
     pub async fn refresh_table(
         &mut self,
         session: &SqlSession,
@@ -187,7 +189,16 @@ impl Catalog {
     ) -> Result<(), Failure> {
         let only_this =
             PostgresConfig { tables: vec![table.clone()], patterns: Vec::new(), ..source.clone() };
-        let descriptions = read_descriptions(session, &only_this, /* known */ &[]).await?;
+        let mut descriptions = read_descriptions(session, &only_this, /* known */ &[]).await?;
+        if descriptions.is_empty()
+            && let Some(last) = self.find(table)
+        {
+            descriptions = read_descriptions(session, &only_this, &[last.oid]).await?;
+            for renamed in &mut descriptions {
+                renamed.name = last.name.clone();
+                renamed.is_configured = true;
+            }
+        }
         // If another table has taken the name, forget the table that had it before.
         for found in &descriptions {
             self.tables.retain(|oid, table| *oid == found.oid || table.name != found.name);
@@ -227,7 +238,7 @@ impl Catalog {
                 table: config.table.clone(),
                 ..table.resolver.shape_of(columns)
             },
-            None => Shape::resolve_lenient(config, columns.to_vec()),
+            None => shape_without_history(source, config, columns),
         }
     }
 
@@ -526,6 +537,23 @@ impl TableDescription {
             is_published_late,
         }
     }
+}
+
+/// Returns the shape of a row whose table has no description. Only the setting `former_columns` can
+/// then relate the row's `columns` to the configured names.
+fn shape_without_history(
+    source: &PostgresConfig,
+    config: &TableConfig,
+    columns: &[Column],
+) -> Shape {
+    let by_number = (1..=i16::MAX).zip(columns.iter().cloned()).collect();
+    let as_written = CurrentColumns { by_number, ..CurrentColumns::default() };
+    let resolver =
+        ColumnResolver::new(source, config.clone(), as_written, &ColumnHistory::default());
+    // The row gets no column hold, because a table that is gone cannot be given a missing column.
+    let names = resolver.current_shape().bindings.names;
+    let bindings = ColumnBindings { names, ..ColumnBindings::default() };
+    Shape::with_bindings(config, columns.to_vec(), bindings)
 }
 
 async fn read_descriptions(

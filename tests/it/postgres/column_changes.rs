@@ -11,6 +11,7 @@
 //! | `holds` | Tests the migrations after which events wait for the setting `former_columns` |
 //! | `unfilled` | Tests rows in which nobody has filled the column that replaces the key |
 //! | `tenants` | Tests that a fault of one table of a pattern stops no other table |
+//! | `vanished_tables` | Tests the rows that are read after their table was renamed or dropped |
 
 /// Registers each `async fn name(fixture: Fixture)` as the tests `name::wal` and `name::polling`.
 /// Each test calls the function twice: first with a relay that keeps running during the migrations,
@@ -49,3 +50,4 @@ mod replacements;
 mod holds;
 mod unfilled;
 mod tenants;
+mod vanished_tables;

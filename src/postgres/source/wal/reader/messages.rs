@@ -276,6 +276,11 @@ impl Reader {
         // reader's own lookups.
         let mut catalog =
             self.progress.permit().catalog.as_ref().unwrap_or(&self.relations.catalog);
+        // The tracker's catalog lacks a table that was renamed or dropped during the session. Its
+        // rows can still arrive, and need its column history like any others.
+        if catalog.find(config).is_none() && self.subscription.catalog.find(config).is_some() {
+            catalog = &self.subscription.catalog;
+        }
         if !catalog.is_current_for(config, columns) {
             let mut refreshed = Catalog::clone(catalog);
             self.look_up(&TableName::from(config), async {
