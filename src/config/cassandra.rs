@@ -240,7 +240,7 @@ fn parse_outbox_columns(field: &Field<'_>) -> Result<OutboxColumns, ConfigError>
     // column.
     let name = |key: &'static str| fields.read_or(key, key, parse_identifier);
     let optional = |key| match fields.get(key) {
-        Some(field) if field.is_null() => Ok(None),
+        Some(field) if field.is_null()? => Ok(None),
         _ => name(key).map(Some),
     };
     Ok(OutboxColumns {

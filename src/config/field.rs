@@ -37,7 +37,9 @@ pub(super) struct Field<'a> {
 /// The content of a [`Field`].
 #[derive(Clone)]
 pub(super) enum Yaml<'a> {
-    /// An empty value, or an unquoted `null`.
+    /// A value that was left out, as in `key:` with nothing after it.
+    Blank,
+    /// An unquoted `null` or `~`.
     Null,
     /// A string, number or boolean, as text.
     Scalar {
@@ -56,7 +58,7 @@ impl<'a> Field<'a> {
     pub(super) fn empty(context: &'a ParseContext<'a>) -> Self {
         let location = Location { line: 1, column: 1 };
         let path = String::new();
-        let yaml = Yaml::Null;
+        let yaml = Yaml::Blank;
         Self { path, key_location: location, location, yaml, context }
     }
 
@@ -92,7 +94,7 @@ impl<'a> Field<'a> {
     fn entries(&self) -> Result<&[(String, Field<'a>)], ConfigError> {
         match &self.yaml {
             Yaml::Map(entries) => Ok(entries),
-            Yaml::Null => Ok(&[]),
+            Yaml::Blank | Yaml::Null => Ok(&[]),
             Yaml::Scalar { .. } | Yaml::List(_) => Err(self.wrong_type("a map")),
         }
     }
@@ -260,8 +262,21 @@ impl<'a> Field<'a> {
         Err(self.invalid(&format!("must be {} or {last}", quoted.join(", "))))
     }
 
-    pub(super) fn is_null(&self) -> bool {
-        matches!(self.yaml, Yaml::Null)
+    /// Returns whether the value is `null`, for a setting that `null` switches off.
+    ///
+    /// Fails for a blank, although YAML reads that as `null` too. A tool that generates the file
+    /// leaves a blank where one of its variables is unset, and that must switch nothing off.
+    pub(super) fn is_null(&self) -> Result<bool, ConfigError> {
+        match self.yaml {
+            Yaml::Blank => Err(self.blank_error()),
+            Yaml::Null => Ok(true),
+            Yaml::Scalar { .. } | Yaml::List(_) | Yaml::Map(_) => Ok(false),
+        }
+    }
+
+    /// Returns the error for a blank in a setting that accepts `null`.
+    pub(super) fn blank_error(&self) -> ConfigError {
+        self.invalid("is blank: give it a value, remove it, or write `null` if there is to be none")
     }
 
     pub(super) fn is_list(&self) -> bool {
@@ -280,7 +295,7 @@ impl<'a> Field<'a> {
 
     fn wrong_type(&self, expected: &str) -> ConfigError {
         let found = match self.yaml {
-            Yaml::Null => "empty",
+            Yaml::Blank | Yaml::Null => "empty",
             Yaml::Scalar { .. } => "a single value",
             Yaml::List(_) => "a list",
             Yaml::Map(_) => "a map",
@@ -307,7 +322,7 @@ impl<'a> Field<'a> {
     /// Sets the path of this value, and updates the paths of all values nested in it.
     pub(super) fn set_path(&mut self, path: String) {
         match &mut self.yaml {
-            Yaml::Null | Yaml::Scalar { .. } => {}
+            Yaml::Blank | Yaml::Null | Yaml::Scalar { .. } => {}
             Yaml::List(items) => {
                 for (index, item) in items.iter_mut().enumerate() {
                     item.set_path(format!("{path}[{index}]"));

@@ -346,7 +346,7 @@ fn parse_route(
             .read_or("headers", "{}", |field| parse_headers(field, sink_config, defaults))?,
         headers_from: match (fields.get("headers_from"), defaults.headers_from) {
             // `null` disables the default column.
-            (Some(field), Some(_)) if field.is_null() => None,
+            (Some(field), Some(_)) if field.is_null()? => None,
             (_, Some(column)) => {
                 Some(fields.read_or("headers_from", column, Field::column_template)?)
             }
@@ -419,7 +419,9 @@ fn parse_headers(
     }
     let mut headers = Vec::new();
     for (name, template) in defaults.headers {
-        if fields.get(name).is_some_and(Field::is_null) {
+        if let Some(header) = fields.get(name)
+            && header.is_null()?
+        {
             continue;
         }
         headers.push((name.to_owned(), fields.read_or(name, template, Field::template)?));

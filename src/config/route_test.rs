@@ -113,7 +113,7 @@ fn parse_values(map: &Field<'_>) -> Result<Vec<SampleValue>, ConfigError> {
         name: name.to_owned(),
         location: field.location,
         text: match &field.yaml {
-            Yaml::Null => None,
+            Yaml::Blank | Yaml::Null => None,
             Yaml::Scalar { text, .. } => Some(text.clone()),
             Yaml::List(_) | Yaml::Map(_) => Some(format_as_jsonb(field)),
         },
@@ -140,7 +140,7 @@ fn infer_kind(field: &Field<'_>) -> SampleKind {
                 _ => SampleKind::Text,
             }
         }
-        Yaml::Null | Yaml::Scalar { .. } => SampleKind::Text,
+        Yaml::Blank | Yaml::Null | Yaml::Scalar { .. } => SampleKind::Text,
     }
 }
 
@@ -148,7 +148,7 @@ fn infer_kind(field: &Field<'_>) -> SampleKind {
 /// keys first.
 fn format_as_jsonb(field: &Field<'_>) -> String {
     match &field.yaml {
-        Yaml::Null => "null".to_owned(),
+        Yaml::Blank | Yaml::Null => "null".to_owned(),
         Yaml::Scalar { text, .. } if infer_kind(field) == SampleKind::Text => {
             Value::from(text.as_str()).to_string()
         }

@@ -74,7 +74,7 @@ impl Tree {
     /// begins on `first_line`.
     fn from_field(field: Field<'_>, first_line: u32) -> Self {
         let content = match field.yaml {
-            Yaml::Null => TreeContent::Null,
+            Yaml::Blank | Yaml::Null => TreeContent::Null,
             Yaml::Scalar { text, .. } => TreeContent::Text(text),
             Yaml::List(items) => TreeContent::List(
                 items.into_iter().map(|item| Self::from_field(item, first_line)).collect(),

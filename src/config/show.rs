@@ -110,10 +110,12 @@ impl Serialize for RedactedField<'_> {
             // A key without a value is printed as `null`. The exception is an empty section, for
             // which a parser has recorded the allowed keys. The next arm prints such a
             // section as a map of its defaults.
-            Yaml::Null if !field.context.annotations.keys.borrow().contains_key(&field.path) => {
+            Yaml::Blank | Yaml::Null
+                if !field.context.annotations.keys.borrow().contains_key(&field.path) =>
+            {
                 serializer.serialize_unit()
             }
-            Yaml::Null | Yaml::Map(_) => {
+            Yaml::Blank | Yaml::Null | Yaml::Map(_) => {
                 let mut entries = entries_with_defaults(field);
                 entries.retain(|(_, value)| !omitted_paths.contains(&value.path.as_str()));
                 let entries = entries

@@ -15,10 +15,11 @@ use crate::primitives::unit::parse_duration;
 /// `outbox::Role::name`.
 const ROLES: [&str; 5] = ["id", "aggregate_type", "aggregate_id", "event_type", "payload"];
 
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "table",
     "columns",
     "former_columns",
+    "data_columns",
     "order_by",
     "mark",
     "retention",
@@ -44,6 +45,9 @@ pub struct TableConfig {
     /// name in [`ROLES`].
     pub columns: BTreeMap<String, ColumnConfig>,
     pub former_columns: FormerColumns,
+    /// The columns that are declared to be plain data, although their names suggest that they say
+    /// when a row is due.
+    pub data_columns: Vec<String>,
     /// The columns of the ordering key. If this is empty, the key is the aggregate type and the
     /// aggregate ID.
     pub order_by: Vec<String>,
@@ -150,6 +154,7 @@ impl Default for TableConfig {
             pattern: None,
             columns: BTreeMap::new(),
             former_columns: FormerColumns::new(),
+            data_columns: Vec::new(),
             order_by: Vec::new(),
             mark: None,
             retention: None,
@@ -204,6 +209,7 @@ fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError
     let ([schema, table], has_wildcards) = parse_qualified_name(fields.need("table")?)?;
     let columns = fields.read("columns", parse_columns)?.unwrap_or_default();
     let former_columns = fields.read("former_columns", parse_former_columns)?.unwrap_or_default();
+    let data_columns = fields.read("data_columns", Field::texts)?.unwrap_or_default();
     let order_by = fields.read("order_by", Field::texts)?.unwrap_or_default();
 
     let mark = fields.read("mark", parse_status_column)?;
@@ -227,6 +233,7 @@ fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError
         pattern: None,
         columns,
         former_columns,
+        data_columns,
         order_by,
         mark,
         retention,
@@ -306,7 +313,7 @@ pub(super) fn parse_columns(
                 return Err(column.invalid("must be a column, not a constant"));
             }
             ColumnConfig::Value(column.map_with_keys(&["value"])?.need("value")?.text()?)
-        } else if column.is_null() && !matches!(role, "id" | "payload") {
+        } else if !matches!(role, "id" | "payload") && column.is_null()? {
             ColumnConfig::Null
         } else {
             ColumnConfig::Name(column.non_empty_text()?)
@@ -319,7 +326,7 @@ pub(super) fn parse_columns(
 fn parse_former_columns(field: &Field<'_>) -> Result<FormerColumns, ConfigError> {
     let mut former_columns = FormerColumns::new();
     for (name, former) in field.map_entries()? {
-        let former_name = if former.is_null() { None } else { Some(former.non_empty_text()?) };
+        let former_name = if former.is_null()? { None } else { Some(former.non_empty_text()?) };
         former_columns.insert(name.to_owned(), former_name);
     }
     Ok(former_columns)

@@ -202,7 +202,17 @@ fn exchange_target(
 /// Parses the template of the message key. Returns `None` for `null`, which sends events without a
 /// key.
 fn parse_message_key(field: &Field<'_>) -> Result<Option<TemplateText>, ConfigError> {
-    if field.is_null() { Ok(None) } else { field.template().map(Some) }
+    if field.is_null()? {
+        return Ok(None);
+    }
+    // An unset variable can also leave `""`, which would give every event the same, empty key.
+    let key = field.template()?;
+    let is_blank =
+        |part: &TemplatePart| matches!(part, TemplatePart::Literal(text) if text.trim().is_empty());
+    if key.parts.iter().all(is_blank) {
+        return Err(field.blank_error());
+    }
+    Ok(Some(key))
 }
 
 /// Parses a destination name. It is either a template, or a map that rewrites the result of the

@@ -205,6 +205,34 @@ fn a_scalar_stays_the_text_that_was_written() {
 }
 
 #[test]
+fn only_an_explicit_null_switches_a_setting_off() {
+    let table = |setting: &str| format!("    tables:\n      - table: a.b\n        {setting}\n");
+    let route = |setting: &str| format!("routes:\n  - topic: t\n    {setting}\n");
+    let files = [
+        ("routes[0].key", config_text("", &route("key: VALUE"))),
+        ("routes[0].headers.eventType", config_text("", &route("headers: {eventType: VALUE}"))),
+        ("columns.aggregate_id", config_text(&table("columns: {aggregate_id: VALUE}"), "")),
+        ("former_columns.a", config_text(&table("former_columns:\n          a: VALUE"), "")),
+    ];
+    for (path, file) in files {
+        for null in ["null", "~", "&anchor ~"] {
+            parse(&file.replace("VALUE", null)).unwrap();
+        }
+        for blank in ["", "&anchor "] {
+            let error = parse(&file.replace("VALUE", blank)).unwrap_err();
+            assert!(error.contains(&format!("{path}` is blank")), "{error}");
+        }
+    }
+
+    for empty in ["''", "${env:UNSET:-}"] {
+        let error = parse(&config_text("", &route(&format!("key: {empty}")))).unwrap_err();
+        assert!(error.contains("`routes[0].key` is blank"), "{error}");
+    }
+    // A blank section has its defaults, so it switches nothing off.
+    parse(&config_text("    window:\n", "sinks:\n  out:\n    stdout:\n")).unwrap();
+}
+
+#[test]
 fn yaml_anchors_and_comments_are_supported() {
     let comments = "# a\n".repeat(200);
     let text = config_text(

@@ -123,12 +123,13 @@ impl<'a> Builder<'a> {
                 // The value itself was counted above, so only its text is added.
                 self.total.add(Size { values: 0, bytes: text.len() }, self.text, span)?;
                 let plain = style == ScalarStyle::Plain && tag.is_none();
+                let text_start = self.verbatim_location(&text, span);
                 match &*text {
-                    "" | "~" | "null" | "Null" | "NULL" if plain => Yaml::Null,
-                    _ => Yaml::Scalar {
-                        text_start: self.verbatim_location(&text, span),
-                        text: text.into(),
-                    },
+                    // The parser reports a blank as a `~`, which is then not found in the file.
+                    "~" if plain && text_start.is_none() => Yaml::Blank,
+                    "" if plain => Yaml::Blank,
+                    "~" | "null" | "Null" | "NULL" if plain => Yaml::Null,
+                    _ => Yaml::Scalar { text_start, text: text.into() },
                 }
             }
             Event::SequenceStart(..) => Yaml::List(self.read_list(&path)?),
@@ -238,7 +239,7 @@ impl Size {
         let own = Self { values: 1, bytes: field.path.len().saturating_add(extra_path_bytes) };
         let add_child = |size: Self, child| size.plus(Self::of(child, extra_path_bytes));
         match &field.yaml {
-            Yaml::Null => own,
+            Yaml::Blank | Yaml::Null => own,
             Yaml::Scalar { text, .. } => own.plus(Self { values: 0, bytes: text.len() }),
             Yaml::List(items) => items.iter().fold(own, add_child),
             Yaml::Map(entries) => entries.iter().map(|(_, value)| value).fold(own, add_child),

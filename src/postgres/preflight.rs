@@ -18,7 +18,8 @@
 //! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
 //! | `isolation` | Decides whether a fault concerns only one table of a pattern, so that a relay in WAL mode can start |
 //! | `large_object` | Refuses payload columns that only refer to large objects |
-//! | `due_time` | Points out, for `init` and `check`, columns that say when a row is due |
+//! | `due_time` | Finds, for `init` and `check`, ignored columns that say when a row is due |
+//! | `partition_key` | Warns, for `init` and `check`, of a table that is partitioned by its status |
 //! | `migrations` | Tells `check` which events wait, or can come to wait, because of a migration of their table's columns |
 //! | `decision` | Decides from the slot and the stored state whether and how the relay can start |
 //! | `slot` | Checks the slot and the stored state in WAL mode |
@@ -35,6 +36,7 @@ pub mod table;
 mod isolation;
 pub mod large_object;
 pub mod due_time;
+pub mod partition_key;
 mod migrations;
 mod decision;
 mod slot;

@@ -23,6 +23,7 @@ source:
       - table: public.outbox
         columns: &columns {id: a, aggregate_type: {value: b}, aggregate_id: {value: c}, event_type: {value: d}, payload: e}
         former_columns: {example: f}
+        data_columns: [available_at]
         order_by: [a]
         retention: {keep: 3d, column: created_at}
         schedule: {table: scheduled_a, allow_published: true}

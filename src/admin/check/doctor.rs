@@ -10,7 +10,6 @@
 //! | `role` | The monitoring privileges, connection limits, password expiry and timeouts of the relay's database role |
 //! | `outage` | That `wal_budget` and `on_slot_lost`, the settings for a long outage, can take effect |
 //! | `clock` | That the server's clock agrees with the relay's |
-//! | `partition_key` | That no status column is part of a partition key, where marking a row could move it and send it twice |
 //! | `local_time` | That `timestamp` columns hold UTC, as the relay assumes |
 //! | `cleaning` | That retention can delete old rows, and that a table with daily partitions has one for tomorrow |
 //! | `default_partition` | Whether rows in the default partition prevent the creation of tomorrow's partition |
@@ -27,7 +26,6 @@ mod unconfigured_tables;
 mod abandoned_slots;
 mod clock;
 mod origin;
-mod partition_key;
 mod local_time;
 mod default_partition;
 mod cleaning;
@@ -39,7 +37,7 @@ use std::time::Duration;
 
 use super::with_timeout;
 use crate::postgres::client::Limits;
-use crate::postgres::preflight::{Context, due_time, finish_slot, login, polling};
+use crate::postgres::preflight::{Context, due_time, finish_slot, login, partition_key, polling};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::setup::subscribers;
 use crate::postgres::store::RelayView;
@@ -115,10 +113,10 @@ pub(super) async fn check_any_mode(context: &Context<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Warns about columns that say when a row is due, because the relay ignores them.
+/// Reports the columns that say when a row is due, and that the relay would ignore.
 async fn check_due_times(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let catalog = context.catalog().await?;
-    Ok(due_time::check_columns(&catalog, &context.config.routes))
+    Ok(due_time::check_tables(catalog.tables.values(), &context.config.routes))
 }
 
 /// Warns if `init` could stop a logical subscriber of this database.

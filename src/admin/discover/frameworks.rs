@@ -58,7 +58,8 @@ pub(super) const FRAMEWORKS: [Framework; 6] = [
         identifying_columns: &["sequencenumber", "enqueuetime", "destinationaddress"],
         roles: &[(Role::Id, "messageid"), (Role::Payload, "body")],
         caveat: "Call `DisableDeliveryService()`, or MassTransit publishes the messages too. \
-                 Scheduled messages are sent immediately.",
+                 Scheduled messages are sent immediately. If you schedule none, add \
+                 `data_columns: [EnqueueTime]` to the table's settings.",
         ..DEFAULTS
     },
     Framework {
@@ -100,7 +101,8 @@ pub(super) const FRAMEWORKS: [Framework; 6] = [
         roles: &[(Role::Id, "id"), (Role::Payload, "body")],
         caveat: "Every row is sent, whatever its `queue_name`, so give the outbox's transport its \
                  own table, and run no worker for it. `available_at` is ignored, so delayed \
-                 messages are sent immediately.",
+                 messages are sent immediately. If you delay none, add \
+                 `data_columns: [available_at]` to the table's settings.",
         is_job_queue: true,
         ..DEFAULTS
     },

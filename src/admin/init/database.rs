@@ -10,6 +10,7 @@
 //! | Module | Steps |
 //! |---|---|
 //! | `consent` | Asks the operator, or fails, before anything is changed |
+//! | `table_design` | Refuses a new table whose due times would be ignored, and warns of one that is partitioned by its status |
 //! | `state`, `receipts`, `schedule` | Create the tables for the relay's state, for receipts, and for scheduled events |
 //! | `register` | Creates a relay's stored state and its slot, and adds newly configured tables to that state |
 //! | `previous_slot` | Keeps the backlog of the connector that a new relay replaces, by copying its slot or waiting for it |
@@ -25,6 +26,7 @@ mod schedule;
 mod polling;
 mod existing;
 mod consent;
+mod table_design;
 mod ownership;
 mod register;
 mod previous_slot;
@@ -96,6 +98,7 @@ pub(super) async fn run_steps(
     }
 
     init.check_previous_slot().await?;
+    Box::pin(init.check_table_design(&stored_shards)).await?;
     init.require_prepared_subscribers().await?;
     init.require_backfill_choice(&stored_shards).await?;
 
@@ -239,12 +242,6 @@ impl Init<'_> {
                 false => "",
             };
             self.report("created", &format!("table {name}{how}"))?;
-        }
-        // An unattended `run --init` omits these findings, which are meant for an operator.
-        if self.options.is_manual {
-            for finding in &preflight::due_time::check_columns(&catalog, &config.routes) {
-                self.report("note", &format!("{} {}", finding.subject, finding.message))?;
-            }
         }
         Ok(())
     }

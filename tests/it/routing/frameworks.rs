@@ -46,13 +46,17 @@ frameworks!(
     symfony_messenger_is_relayed: SYMFONY_MESSENGER
 );
 
-/// Checks the whole record that results from the first YAML block in the case's section of the
-/// manual.
-async fn assert_documented_mapping(case: &Case) {
+/// Returns the first YAML block in the case's section of the manual.
+fn documented_mapping(case: &Case) -> &'static str {
     let (_, section) = FRAMEWORKS_PAGE.split_once(&format!("\n## {}\n", case.section)).unwrap();
     let (_, from_yaml) = section.split_once("```yaml\n").unwrap();
     let (yaml, _) = from_yaml.split_once("```").unwrap();
+    yaml
+}
 
+/// Checks the whole record that results from the documented mapping.
+async fn assert_documented_mapping(case: &Case) {
+    let yaml = documented_mapping(case);
     let database = create_database_with_tables(case.tables).await;
     let records = relay_rows(&database, yaml, &case.rows_sql()).await;
     let [record] = &records[..] else { panic!("{records:?}") };
@@ -67,7 +71,16 @@ async fn assert_documented_mapping(case: &Case) {
 /// Checks the keys and values that result from the mapping of `init --example`.
 async fn assert_guessed_mapping(case: &Case) {
     let database = create_database_with_tables(case.tables).await;
-    let yaml = example_config(&database, &[]);
+    let example = example_config(&database, &[]);
+    // `init --example` leaves it to the user to declare a due time as data, and says how.
+    let mut guessed: Value = serde_saphyr::from_str(&example).unwrap();
+    let documented: Value = serde_saphyr::from_str(documented_mapping(case)).unwrap();
+    if let Some(columns) = documented["source"]["postgres"]["tables"][0].get("data_columns") {
+        assert!(example.contains("data_columns"), "{example}");
+        let table = guessed["source"]["postgres"]["tables"][0].as_object_mut().unwrap();
+        assert_eq!(table.insert("data_columns".to_owned(), columns.clone()), None);
+    }
+    let yaml = guessed.to_string();
     // The Rails case has the aggregate type `Billing::Invoice`, which is not valid in a topic name.
     // Only the documented route strips the Ruby module, so remove it from the row here.
     let records = relay_rows(&database, &yaml, &case.rows_sql().replace("Billing::", "")).await;

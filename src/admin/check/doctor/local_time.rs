@@ -3,9 +3,9 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::partition_key::partitioned_by;
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
+use crate::postgres::preflight::partition_key::find_key_column;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
@@ -82,9 +82,9 @@ async fn time_zone_fix(
     let quoted = escape_identifier(column);
     let alter = format!("ALTER TABLE {} ALTER COLUMN {quoted}", table.sql());
     let write_utc = format!("`{alter} SET DEFAULT (now() AT TIME ZONE 'UTC')`");
-    // `partitioned_by` returns `Some` if the column is in the partition key of the table or of one
+    // `find_key_column` returns `Some` if the column is in the partition key of the table or of one
     // of its partitions.
-    Ok(match partitioned_by(session, table, column).await? {
+    Ok(match find_key_column(session, table, column).await? {
         Some(_) => {
             format!("the type of a partition key cannot change, so write UTC to it: {write_utc}")
         }

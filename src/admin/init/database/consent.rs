@@ -197,7 +197,7 @@ impl Init<'_> {
 
     /// Returns the tables whose existing rows need a choice, for a relay with the stored state
     /// `view`.
-    fn undecided_added_tables(&self, view: &RelayView) -> Vec<Arc<Table>> {
+    pub(super) fn undecided_added_tables(&self, view: &RelayView) -> Vec<Arc<Table>> {
         // Like plain `run`, `run --init` sends an added table from its first row. State that is not
         // trusted is left for `recover`.
         if !self.options.is_manual || !view.stored.is_trusted {

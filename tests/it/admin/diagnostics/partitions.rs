@@ -4,7 +4,10 @@
 use super::*;
 
 on_each_postgres!(a_status_column_in_any_partition_key_is_reported);
-on_postgres!(rows_that_block_tomorrows_partition_are_named);
+on_postgres!(
+    partitioning_by_status_is_reported_without_a_mark,
+    rows_that_block_tomorrows_partition_are_named,
+);
 
 /// If the status column is in a partition key, marking a row moves it to another partition. The WAL
 /// shows that as a new insert, so a streaming relay would send the event twice. A polling relay is
@@ -37,6 +40,30 @@ async fn a_status_column_in_any_partition_key_is_reported(server: Server) {
     }
     assert_eq!(report.findings("warning").iter().filter(|it| it.contains("sent twice")).count(), 3);
     assert_no_warning(&settings.with("source.postgres.mode", "table"), "sent twice").await;
+}
+
+/// The application's own poller moves the rows just as the relay would.
+async fn partitioning_by_status_is_reported_without_a_mark(server: Server) {
+    let database = Database::create(server, "status_key").await;
+    let columns = "id bigint, aggregate_type text, aggregate_id text, payload jsonb";
+    // A time that every row has from its insert on is no status, whatever its name.
+    let tables = format!(
+        "CREATE TABLE by_status ({columns}, status text NOT NULL) PARTITION BY LIST (status);
+         CREATE TABLE by_delivery ({columns}, published_at timestamptz) PARTITION BY RANGE (published_at);
+         CREATE TABLE by_creation ({columns}, status text, published_at timestamptz NOT NULL) PARTITION BY RANGE (published_at)"
+    );
+    database.sql().run(&tables).await;
+    let settings =
+        Settings::stdout(&database).with("source.postgres.tables", json!(["public.by_*"]));
+
+    let of_init = init(&database, &settings, &[]).await;
+    let of_check = check(&settings).await.findings("warning").join("\n");
+    for output in [of_init, of_check] {
+        assert!(output.contains("`status` in the partition key of `public.by_status`"), "{output}");
+        let by_delivery = "`published_at` in the partition key of `public.by_delivery`";
+        assert!(output.contains(by_delivery), "{output}");
+        assert_eq!(output.matches("sent twice").count(), 2, "{output}");
+    }
 }
 
 /// PostgreSQL cannot create a partition while the default partition has rows that belong in it.
