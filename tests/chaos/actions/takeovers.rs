@@ -238,8 +238,9 @@ impl Host {
     }
 
     /// Waits until each instance with undelivered events has made way, and returns the numbers of
-    /// the processes that have. A shard that got no event may not notice the cut.
-    fn await_making_way(&self) -> Result<Vec<usize>> {
+    /// the processes that have. A shard that got no event may not notice the cut. This stops its
+    /// instance, because the walk goes on only once the ordinary instances have every shard.
+    fn await_making_way(&mut self) -> Result<Vec<usize>> {
         let has_made_way =
             |it: &Instance| it.log().is_ok_and(|log| log.contains("making way for a standby"));
         let is_idle = |it: &Instance| {
@@ -253,7 +254,9 @@ impl Host {
         if !is_done() {
             return Err("stuck: an instance without its broker does not make way".into());
         }
-        Ok(self.instances.iter().filter(|it| has_made_way(it)).map(|it| it.number).collect())
+
+        self.instances.extract_if(.., |it| !has_made_way(it)).for_each(Instance::terminate);
+        Ok(self.instances.iter().map(|it| it.number).collect())
     }
 
     /// Ends the cut, and gives the instances and the kernel time to send what they still have. It
