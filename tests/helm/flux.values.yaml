@@ -1,6 +1,7 @@
 # A release that brings its own Secret. It is rendered from a chart whose version has a suffix, as Flux adds one.
 config: |
   source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}
+  sinks: {kafka: {kafka: {brokers: "kafka.example.com:9092"}}}
 adminSecret: shop-admin
 init:
   enabled: true

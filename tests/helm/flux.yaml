@@ -101,7 +101,7 @@ metadata:
     team: shop
     tier: common
 data:
-  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\n"
+  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -121,8 +121,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "-1"
 data:
-  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\n"
-
+  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
 ---
 # Source: pgoutbox/templates/prometheus.yaml
 # Headless Service: Prometheus scrapes every pod under one job, as the alert rules require.
@@ -210,10 +209,10 @@ spec:
         team: shop
         tier: pod
       annotations:
-        "checksum/config": "2f3c4abac80c64cb693822f630ebe235463d697bdc3c2810736dba28998cb7cb"
+        "checksum/config": "18bf78b5f14cc0b2a6cd2cce8be9ee11021d80a9e811a16747f132ec832d17f3"
         "example.com/owner": "shop"
         "linkerd.io/inject": "enabled"
-        "pgoutbox/config": "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\n"
+        "pgoutbox/config": "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
     spec:
       automountServiceAccountToken: false
       containers:
@@ -527,8 +526,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "-3"
 data:
-  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\n"
-
+  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1

@@ -46,7 +46,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-0.9.0"
 data:
-  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\n"
+  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
 
 ---
 # Source: pgoutbox/templates/service.yaml
@@ -101,8 +101,8 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: pgoutbox
       annotations:
-        "checksum/config": "2f3c4abac80c64cb693822f630ebe235463d697bdc3c2810736dba28998cb7cb"
-        "pgoutbox/config": "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\n"
+        "checksum/config": "18bf78b5f14cc0b2a6cd2cce8be9ee11021d80a9e811a16747f132ec832d17f3"
+        "pgoutbox/config": "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
     spec:
       automountServiceAccountToken: false
       containers:
@@ -291,8 +291,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "9"
 data:
-  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\n"
-
+  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1

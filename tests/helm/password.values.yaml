@@ -4,3 +4,4 @@ config: |
     postgres:
       url: postgres://relay:example@db.example.com/shop?sslmode=verify-full
       slot: pgoutbox
+  sinks: {kafka: {kafka: {brokers: "kafka.example.com:9092"}}}

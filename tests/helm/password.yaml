@@ -32,7 +32,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-0.9.0"
 data:
-  pgoutbox.yaml: "source:\n  postgres:\n    url: postgres://relay:example@db.example.com/shop?sslmode=verify-full\n    slot: pgoutbox\n"
+  pgoutbox.yaml: "source:\n  postgres:\n    url: postgres://relay:example@db.example.com/shop?sslmode=verify-full\n    slot: pgoutbox\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\n"
 
 ---
 # Source: pgoutbox/templates/service.yaml
@@ -87,7 +87,7 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: pgoutbox
       annotations:
-        "checksum/config": "de73ca04a2464f5222b42957f3fd47d220ba3843dc6957609e260f66bda16ab2"
+        "checksum/config": "79d71a1cde7c1287ff5df88880596644988b46ab864f006d3ec2e7707272f2b6"
     spec:
       automountServiceAccountToken: false
       containers:

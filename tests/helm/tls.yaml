@@ -32,7 +32,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-0.9.0"
 data:
-  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nhttp:\n  tls: {cert_file: tls.crt, key_file: tls.key}\n"
+  pgoutbox.yaml: "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\nhttp:\n  tls: {cert_file: tls.crt, key_file: tls.key}\n"
 
 ---
 # Source: pgoutbox/templates/prometheus.yaml
@@ -109,8 +109,8 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: pgoutbox
       annotations:
-        "checksum/config": "644abeb1bb36a635c6ff3a456ce4703519956646311d30b6e6353b2c7f8e93dd"
-        "pgoutbox/config": "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nhttp:\n  tls: {cert_file: tls.crt, key_file: tls.key}\n"
+        "checksum/config": "ca25ca7a5a17c0c1ba7fb0e09ee863c48dcaea156962d40e2b5ceec162c89d73"
+        "pgoutbox/config": "source: {postgres: {url: postgres://relay@db.example.com/shop, slot: shop}}\nsinks: {kafka: {kafka: {brokers: \"kafka.example.com:9092\"}}}\nhttp:\n  tls: {cert_file: tls.crt, key_file: tls.key}\n"
     spec:
       automountServiceAccountToken: false
       containers:
