@@ -62,7 +62,6 @@ pub(super) struct DropArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "PGOUTBOX_DROP_IDLE",
         value_parser = duration,
         requires = "dry_run",
         conflicts_with_all = ["slot", "trial"]

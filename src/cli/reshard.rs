@@ -49,7 +49,7 @@ pub(super) struct ReshardArgs {
     #[arg(long)]
     share_publication: bool,
     /// Do nothing, instead of failing, if `init` has not created the relay yet
-    // The Helm chart's hook sets the variable, because an earlier release would reject the flag.
+    // The Helm chart's hook sets the variable.
     #[arg(long, env = "PGOUTBOX_RESHARD_IF_EXISTS", value_parser = BoolishValueParser::new())]
     if_exists: bool,
     /// Show what would be done, without changing anything

@@ -36,7 +36,7 @@ filesSecret: shop-files
 existingSecret: shop
 image:
   repository: registry.example.com/pgoutbox
-  tag: 1.2.3
+  tag: a9d4912
   pullPolicy: Always
   pullSecrets: [{name: registry}]
 replicas: 3
@@ -44,10 +44,6 @@ init:
   enabled: true
   args: [--create-table, --existing, send, --url, $(ADMIN_URL)]
   backoffLimit: 0
-drop:
-  enabled: true
-  args: [--url, $(ADMIN_URL)]
-  idle: 1m
 adminSecret: shop-admin
 service:
   annotations: {example.com/owner: shop}

@@ -185,7 +185,7 @@ spec:
             name: proxy
         - secretRef:
             name: shop
-        image: registry.example.com/pgoutbox:1.2.3
+        image: registry.example.com/pgoutbox:a9d4912
         imagePullPolicy: Always
         livenessProbe:
           httpGet:
@@ -323,7 +323,7 @@ spec:
                 name: shop
             - secretRef:
                 name: shop-admin
-            image: registry.example.com/pgoutbox:1.2.3
+            image: registry.example.com/pgoutbox:a9d4912
             imagePullPolicy: Always
             name: admin
             resources:
@@ -406,44 +406,6 @@ apiVersion: v1
 kind: ServiceAccount
 automountServiceAccountToken: false
 metadata:
-  name: "shop-pgoutbox-drop"
-  labels:
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
-  annotations:
-    eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/shop
-    helm.sh/hook: post-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: "-1"
-
----
-# Source: pgoutbox/templates/jobs.yaml
-apiVersion: v1
-kind: ServiceAccount
-automountServiceAccountToken: false
-metadata:
-  name: "shop-pgoutbox-drop-check"
-  labels:
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
-  annotations:
-    eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/shop
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: "-1"
-
----
-# Source: pgoutbox/templates/jobs.yaml
-apiVersion: v1
-kind: ServiceAccount
-automountServiceAccountToken: false
-metadata:
   name: "shop-pgoutbox-init"
   labels:
     app.kubernetes.io/name: pgoutbox
@@ -456,50 +418,6 @@ metadata:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: "-1"
-
----
-# Source: pgoutbox/templates/jobs.yaml
-apiVersion: v1
-kind: Secret
-metadata:
-  name: shop-pgoutbox-drop-config-6608aa3480
-  labels:
-    app.kubernetes.io/instance: shop
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
-    pgoutbox/config-of: shop-pgoutbox
-  annotations:
-    helm.sh/hook: post-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: "-1"
-type: Opaque
-immutable: true
-data:
-  pgoutbox.yaml: "YWxlcnRzOgogIGRlZmF1bHRzOiBmYWxzZQpncmFjZV9wZXJpb2Q6IDFtCmh0dHA6CiAgdG9rZW46ICR7ZW52OkhUVFBfVE9LRU59Cm5hbWU6IHNob3AKcGFya2luZzoKICBtYXhfZXZlbnRzOiAxMDAwMDAwCnJvdXRlczoKLSBleGNoYW5nZTogcGF5bWVudHMKICBtYXRjaDoKICAgIGFnZ3JlZ2F0ZV90eXBlOiBwYXltZW50CiAgcm91dGluZ19rZXk6ICR7ZXZlbnRfdHlwZX0KICBzaW5rOiB0YXNrcwotIHNpbms6IGV2ZW50cwpzaW5rczoKICBldmVudHM6CiAgICBrYWZrYToKICAgICAgYnJva2VyczoKICAgICAgLSBrYWZrYS5leGFtcGxlLmNvbTo5MDkyCiAgICAgIHByb3BlcnRpZXM6CiAgICAgICAgbGluZ2VyLm1zOiAwCiAgdGFza3M6CiAgICByYWJiaXRtcToKICAgICAgcGFzc3dvcmQ6ICR7ZW52OkFNUVBfUEFTU1dPUkR9CiAgICAgIHVybDogYW1xcHM6Ly9yZWxheUByYWJiaXRtcS5leGFtcGxlLmNvbS8lMmYKc291cmNlOgogIHBvc3RncmVzOgogICAgcGFzc3dvcmQ6ICR7ZmlsZTpwYXNzd29yZH0KICAgIHNsb3Q6IHNob3AKICAgIHVybDogcG9zdGdyZXM6Ly9yZWxheUBkYi5leGFtcGxlLmNvbS9zaG9wP3NzbG1vZGU9dmVyaWZ5LWZ1bGwmc3Nscm9vdGNlcnQ9L2V0Yy9wZ291dGJveC9jYS5jcnQKICAgIHdhbF9zZW5kZXJfdGltZW91dDogMTBz"
-
----
-# Source: pgoutbox/templates/jobs.yaml
-apiVersion: v1
-kind: Secret
-metadata:
-  name: shop-pgoutbox-drop-check-config-6608aa3480
-  labels:
-    app.kubernetes.io/instance: shop
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
-    pgoutbox/config-of: shop-pgoutbox
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: "-1"
-type: Opaque
-immutable: true
-data:
-  pgoutbox.yaml: "YWxlcnRzOgogIGRlZmF1bHRzOiBmYWxzZQpncmFjZV9wZXJpb2Q6IDFtCmh0dHA6CiAgdG9rZW46ICR7ZW52OkhUVFBfVE9LRU59Cm5hbWU6IHNob3AKcGFya2luZzoKICBtYXhfZXZlbnRzOiAxMDAwMDAwCnJvdXRlczoKLSBleGNoYW5nZTogcGF5bWVudHMKICBtYXRjaDoKICAgIGFnZ3JlZ2F0ZV90eXBlOiBwYXltZW50CiAgcm91dGluZ19rZXk6ICR7ZXZlbnRfdHlwZX0KICBzaW5rOiB0YXNrcwotIHNpbms6IGV2ZW50cwpzaW5rczoKICBldmVudHM6CiAgICBrYWZrYToKICAgICAgYnJva2VyczoKICAgICAgLSBrYWZrYS5leGFtcGxlLmNvbTo5MDkyCiAgICAgIHByb3BlcnRpZXM6CiAgICAgICAgbGluZ2VyLm1zOiAwCiAgdGFza3M6CiAgICByYWJiaXRtcToKICAgICAgcGFzc3dvcmQ6ICR7ZW52OkFNUVBfUEFTU1dPUkR9CiAgICAgIHVybDogYW1xcHM6Ly9yZWxheUByYWJiaXRtcS5leGFtcGxlLmNvbS8lMmYKc291cmNlOgogIHBvc3RncmVzOgogICAgcGFzc3dvcmQ6ICR7ZmlsZTpwYXNzd29yZH0KICAgIHNsb3Q6IHNob3AKICAgIHVybDogcG9zdGdyZXM6Ly9yZWxheUBkYi5leGFtcGxlLmNvbS9zaG9wP3NzbG1vZGU9dmVyaWZ5LWZ1bGwmc3Nscm9vdGNlcnQ9L2V0Yy9wZ291dGJveC9jYS5jcnQKICAgIHdhbF9zZW5kZXJfdGltZW91dDogMTBz"
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -522,228 +440,6 @@ type: Opaque
 immutable: true
 data:
   pgoutbox.yaml: "YWxlcnRzOgogIGRlZmF1bHRzOiBmYWxzZQpncmFjZV9wZXJpb2Q6IDFtCmh0dHA6CiAgdG9rZW46ICR7ZW52OkhUVFBfVE9LRU59Cm5hbWU6IHNob3AKcGFya2luZzoKICBtYXhfZXZlbnRzOiAxMDAwMDAwCnJvdXRlczoKLSBleGNoYW5nZTogcGF5bWVudHMKICBtYXRjaDoKICAgIGFnZ3JlZ2F0ZV90eXBlOiBwYXltZW50CiAgcm91dGluZ19rZXk6ICR7ZXZlbnRfdHlwZX0KICBzaW5rOiB0YXNrcwotIHNpbms6IGV2ZW50cwpzaW5rczoKICBldmVudHM6CiAgICBrYWZrYToKICAgICAgYnJva2VyczoKICAgICAgLSBrYWZrYS5leGFtcGxlLmNvbTo5MDkyCiAgICAgIHByb3BlcnRpZXM6CiAgICAgICAgbGluZ2VyLm1zOiAwCiAgdGFza3M6CiAgICByYWJiaXRtcToKICAgICAgcGFzc3dvcmQ6ICR7ZW52OkFNUVBfUEFTU1dPUkR9CiAgICAgIHVybDogYW1xcHM6Ly9yZWxheUByYWJiaXRtcS5leGFtcGxlLmNvbS8lMmYKc291cmNlOgogIHBvc3RncmVzOgogICAgcGFzc3dvcmQ6ICR7ZmlsZTpwYXNzd29yZH0KICAgIHNsb3Q6IHNob3AKICAgIHVybDogcG9zdGdyZXM6Ly9yZWxheUBkYi5leGFtcGxlLmNvbS9zaG9wP3NzbG1vZGU9dmVyaWZ5LWZ1bGwmc3Nscm9vdGNlcnQ9L2V0Yy9wZ291dGJveC9jYS5jcnQKICAgIHdhbF9zZW5kZXJfdGltZW91dDogMTBz"
-
----
-# Source: pgoutbox/templates/jobs.yaml
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: shop-pgoutbox-drop
-  labels:
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
-  annotations:
-    helm.sh/hook: post-delete
-    helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
-    helm.sh/hook-weight: "0"
-spec:
-  backoffLimit: 3
-  # The log stays for a day. Helm does not remove a hook when it uninstalls the release.
-  ttlSecondsAfterFinished: 86400
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: other
-        azure.workload.identity/use: "true"
-        pgoutbox/job-of: shop-pgoutbox
-      annotations:
-        example.com/owner: shop
-    spec:
-      automountServiceAccountToken: true
-      containers:
-      - args:
-        - drop
-        - --url
-        - $(ADMIN_URL)
-        env:
-        - name: PGOUTBOX_CONFIG
-          value: /etc/pgoutbox/pgoutbox.yaml
-        - name: PGOUTBOX_POD_IP
-          valueFrom:
-            fieldRef:
-              fieldPath: status.podIP
-        - name: PGOUTBOX_LOG
-          value: debug
-        envFrom:
-        - configMapRef:
-            name: proxy
-        - secretRef:
-            name: shop
-        - secretRef:
-            name: shop-admin
-        image: registry.example.com/pgoutbox:1.2.3
-        imagePullPolicy: Always
-        name: drop
-        resources:
-          limits:
-            memory: 512Mi
-          requests:
-            cpu: 50m
-            memory: 32Mi
-        securityContext:
-          allowPrivilegeEscalation: false
-          capabilities:
-            drop:
-            - ALL
-          readOnlyRootFilesystem: true
-        volumeMounts:
-        - mountPath: /etc/pgoutbox
-          name: config
-          readOnly: true
-        - mountPath: /etc/ca
-          name: ca
-          readOnly: true
-      enableServiceLinks: false
-      imagePullSecrets:
-      - name: registry
-      - name: mirror
-      priorityClassName: important
-      restartPolicy: Never
-      securityContext:
-        fsGroup: 10001
-        runAsGroup: 10001
-        runAsNonRoot: false
-        runAsUser: 10001
-        seccompProfile:
-          type: RuntimeDefault
-      serviceAccountName: shop-pgoutbox-drop
-      tolerations:
-      - effect: NoSchedule
-        key: dedicated
-        operator: Equal
-        value: messaging
-      volumes:
-      - name: config
-        projected:
-          sources:
-          - secret:
-              name: shop-pgoutbox-drop-config-6608aa3480
-          - secret:
-              name: shop
-          - secret:
-              name: shop-files
-      - configMap:
-          name: ca
-        name: ca
-      - emptyDir: {}
-        name: scratch
-
----
-# Source: pgoutbox/templates/jobs.yaml
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: shop-pgoutbox-drop-check
-  labels:
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
-    helm.sh/hook-weight: "0"
-spec:
-  backoffLimit: 0
-  # The log stays for a day. Helm does not remove a hook when it uninstalls the release.
-  ttlSecondsAfterFinished: 86400
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: other
-        azure.workload.identity/use: "true"
-        pgoutbox/job-of: shop-pgoutbox
-      annotations:
-        example.com/owner: shop
-    spec:
-      automountServiceAccountToken: true
-      containers:
-      - args:
-        - drop
-        - --dry-run
-        - --force
-        - --url
-        - $(ADMIN_URL)
-        env:
-        - name: PGOUTBOX_CONFIG
-          value: /etc/pgoutbox/pgoutbox.yaml
-        - name: PGOUTBOX_POD_IP
-          valueFrom:
-            fieldRef:
-              fieldPath: status.podIP
-        - name: PGOUTBOX_DROP_IDLE
-          value: 1m
-        - name: PGOUTBOX_LOG
-          value: debug
-        envFrom:
-        - configMapRef:
-            name: proxy
-        - secretRef:
-            name: shop
-        - secretRef:
-            name: shop-admin
-        image: registry.example.com/pgoutbox:1.2.3
-        imagePullPolicy: Always
-        name: drop
-        resources:
-          limits:
-            memory: 512Mi
-          requests:
-            cpu: 50m
-            memory: 32Mi
-        securityContext:
-          allowPrivilegeEscalation: false
-          capabilities:
-            drop:
-            - ALL
-          readOnlyRootFilesystem: true
-        volumeMounts:
-        - mountPath: /etc/pgoutbox
-          name: config
-          readOnly: true
-        - mountPath: /etc/ca
-          name: ca
-          readOnly: true
-      enableServiceLinks: false
-      imagePullSecrets:
-      - name: registry
-      - name: mirror
-      priorityClassName: important
-      restartPolicy: Never
-      securityContext:
-        fsGroup: 10001
-        runAsGroup: 10001
-        runAsNonRoot: false
-        runAsUser: 10001
-        seccompProfile:
-          type: RuntimeDefault
-      serviceAccountName: shop-pgoutbox-drop-check
-      tolerations:
-      - effect: NoSchedule
-        key: dedicated
-        operator: Equal
-        value: messaging
-      volumes:
-      - name: config
-        projected:
-          sources:
-          - secret:
-              name: shop-pgoutbox-drop-check-config-6608aa3480
-          - secret:
-              name: shop
-          - secret:
-              name: shop-files
-      - configMap:
-          name: ca
-        name: ca
-      - emptyDir: {}
-        name: scratch
 
 ---
 # Source: pgoutbox/templates/jobs.yaml
@@ -800,7 +496,7 @@ spec:
             name: shop
         - secretRef:
             name: shop-admin
-        image: registry.example.com/pgoutbox:1.2.3
+        image: registry.example.com/pgoutbox:a9d4912
         imagePullPolicy: Always
         name: init
         resources:

@@ -7,3 +7,4 @@ init:
   enabled: true
   annotations: {argocd.argoproj.io/hook: Sync, helm.sh/hook: "post-install,pre-upgrade", helm.sh/hook-weight: "10"}
 serviceAccount: {create: true}
+service: {enabled: false}

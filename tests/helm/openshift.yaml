@@ -57,31 +57,6 @@ data:
   pgoutbox.yaml: "c291cmNlOiB7cG9zdGdyZXM6IHt1cmw6IHBvc3RncmVzOi8vcmVsYXlAZGIuZXhhbXBsZS5jb20vc2hvcCwgc2xvdDogc2hvcH19CnNpbmtzOiB7a2Fma2E6IHtrYWZrYToge2Jyb2tlcnM6ICJrYWZrYS5leGFtcGxlLmNvbTo5MDkyIn19fQo="
 
 ---
-# Source: pgoutbox/templates/service.yaml
-apiVersion: v1
-kind: Service
-metadata:
-  name: shop-pgoutbox-console
-  labels:
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
-spec:
-  # The web UI previews a resend of old events (docs/resend.md) before it starts one. Both requests
-  # must reach the same pod, because only that pod has the plan.
-  sessionAffinity: ClientIP
-  # A halted relay is not ready, and its web UI says why.
-  publishNotReadyAddresses: true
-  selector:
-    app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/instance: "shop"
-  ports:
-    # The ServiceMonitor would scrape each pod twice if this port were named `http` too.
-    - {name: console, port: 7432, targetPort: http}
-
----
 # Source: pgoutbox/templates/deployment.yaml
 apiVersion: apps/v1
 kind: Deployment

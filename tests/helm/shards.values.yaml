@@ -22,9 +22,8 @@ init:
 reshard:
   enabled: true
   args: [--url, $(ADMIN_URL)]
-drop:
-  enabled: true
-  args: [--url, $(ADMIN_URL)]
+# These are the defaults of the chart 0.9.0, which `helm upgrade --reuse-values` passes on.
+drop: {enabled: false, args: [], backoffLimit: 3, annotations: {}, idle: 10s}
 adminSecret: shop-admin
 prometheus:
   serviceMonitor: true

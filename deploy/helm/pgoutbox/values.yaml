@@ -66,16 +66,6 @@ reshard:
   args: []
   backoffLimit: 1
   annotations: {}
-# Runs `pgoutbox drop` after an uninstall. Its retries give the relays time to exit.
-# WARNING: the cleanup of a failed install runs it too, and so does `kubectl apply` of the rendered chart.
-# That can remove a slot that this release did not create. Prefer "Uninstall" in docs/kubernetes.md.
-drop:
-  enabled: false
-  args: []
-  backoffLimit: 3
-  annotations: {}
-  # The uninstall first watches this long, and refuses if the application writes an event.
-  idle: 10s
 # Secret whose keys are variables only in the hooks and in the administrator's Job, as in
 # `args: [--url, $(ADMIN_URL)]`.
 adminSecret: ""
@@ -124,8 +114,8 @@ extraObjects: []
 
 # The remaining values apply to the pods of relays and hooks.
 
-# With `create`, the chart creates NAME for the relays, and NAME-init, NAME-reshard, NAME-drop and
-# NAME-drop-check for the hooks. Otherwise `name` selects an existing ServiceAccount for all pods.
+# With `create`, the chart creates NAME for the relays, and NAME-init and NAME-reshard for the hooks.
+# Otherwise `name` selects an existing ServiceAccount for all pods.
 serviceAccount:
   create: false
   name: ""

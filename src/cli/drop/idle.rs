@@ -1,6 +1,5 @@
 //! Implements `pgoutbox drop --dry-run --idle`, which predicts whether a drop will succeed once the
-//! relay has stopped. The Helm chart runs it before it removes the relays, because nothing could
-//! deliver the remaining events afterwards.
+//! relay has stopped. An operator runs it while the relay is up, to find a writer that is left.
 
 use std::time::Duration;
 

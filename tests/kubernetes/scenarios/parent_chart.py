@@ -64,7 +64,7 @@ def test_ten_relays_deliver(world):
 
 def test_aliases_share_the_rules_and_never_a_name(world):
     prometheus = {"rules": True, "serviceMonitor": True}
-    relay = world.values(prometheus=prometheus, serviceAccount={"create": True}, drop=ADMIN_HOOK)
+    relay = world.values(prometheus=prometheus, serviceAccount={"create": True}, reshard=ADMIN_HOOK)
     parent = make_parent_chart(world, CHART, {"orders": relay, "Big_Orders": relay})
     result = world.shell.attempt("helm", "template", "shop", parent)
     assert result.returncode and "`nameOverride`" in result.stdout, result.stdout

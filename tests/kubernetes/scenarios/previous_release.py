@@ -34,7 +34,7 @@ def released_values(world):
         "stayHalted": False,
         "init": {**MANUAL_VALUES["init"], "backoffLimit": 2},
         "reshard": {**ADMIN_HOOK, "backoffLimit": 2},
-        "drop": {**ADMIN_HOOK, "backoffLimit": 4, "idle": "5s"},
+        "drop": {"enabled": False, "backoffLimit": 4, "idle": "5s"},
         "service": {"enabled": True, "annotations": {"example.com/owner": "shop"}},
         "networkPolicy": {"enabled": True, "from": [anywhere], "egress": [{}]},
         "serviceAccount": {"create": True, "annotations": {"example.com/role": "relay"}},
@@ -135,12 +135,25 @@ def operate(world, pod, link):
     assert event_id in skipped_ids(world)
 
 
-def test_the_new_chart_runs_and_removes_the_previous_image(world):
+def test_the_new_chart_runs_the_previous_image(world):
     world.install(**released_values(world))
+    assert_image(world, "PREVIOUS_IMAGE")
+
+
+def test_an_upgrade_is_refused_until_the_drop_hooks_are_off(world):
+    world.install(chart=PREVIOUS_CHART, image=image_values("PREVIOUS_IMAGE"), drop=ADMIN_HOOK)
+    upgrade = ["helm", "upgrade", "pgoutbox", CHART, "--reuse-values", "--wait"]
+    result = world.shell.attempt(*upgrade)
+    assert result.returncode and "`--set drop.enabled=false`" in result.stdout, result.stdout
+
+    world.shell.run(*upgrade, "--set", "drop.enabled=false")
+    world.verify()
+
+    # The hooks of the first revision would now succeed, but must not run.
     world.traffic.stop()
     world.traffic.verify()
-    world.shell.run("helm", "uninstall", "pgoutbox")
-    assert world.postgres.relay_objects() == []
+    world.shell.run("helm", "uninstall", "pgoutbox", "--wait")
+    assert "slot" in world.postgres.relay_objects()
 
 
 def test_a_relay_with_an_alias_keeps_its_names(world):

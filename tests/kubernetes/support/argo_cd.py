@@ -11,7 +11,7 @@ PRE_SYNC, SYNC = 0, 1
 
 def sync(namespace, objects):
     """Applies the objects wave by wave, and asserts that each wave's Jobs succeed."""
-    synced = sorted((item for item in objects if _phase(item) is not None), key=_step)
+    synced = sorted(objects, key=_step)
     for _, members in groupby(synced, key=_step):
         wave = list(members)
         namespace.remove([item for item in wave if _has_policy(item, "before-hook-creation")])
@@ -41,11 +41,10 @@ def _step(item):
 
 
 def _phase(item):
-    """Returns None for a hook that runs only when the Application is deleted."""
-    helm_hooks = _annotation(item, "helm.sh/hook")
-    if not helm_hooks or _annotation(item, "argocd.argoproj.io/hook") == "Sync":
+    is_hook = bool(_annotation(item, "helm.sh/hook"))
+    if not is_hook or _annotation(item, "argocd.argoproj.io/hook") == "Sync":
         return SYNC
-    return PRE_SYNC if {"pre-install", "pre-upgrade"} & set(helm_hooks.split(",")) else None
+    return PRE_SYNC
 
 
 def _has_policy(item, policy):

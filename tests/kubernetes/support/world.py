@@ -19,7 +19,7 @@ from support.webhook import Webhook
 CHART = REPOSITORY / "deploy/helm/pgoutbox"
 MANUAL_VALUES = yaml.safe_load(Page("kubernetes.md", {}).blocks("Install")[1])
 AS_ADMIN = ["--url", "$(ADMIN_URL)"]
-# As the value `drop` or `reshard`, this turns that hook on.
+# As the value `reshard`, this turns that hook on.
 ADMIN_HOOK = {"enabled": True, "args": AS_ADMIN}
 
 

@@ -5,8 +5,6 @@
 {{- include "pgoutbox.config.refuseNull" . -}}
 {{- if kindIs "string" .Values.config -}}
 {{- .Values.config -}}
-{{- else if and (include "pgoutbox.image.mayBeOld" .) (kindIs "map" (.Values.config.http | default dict)) (ne (toString .Values.config.http) "false") -}}
-{{- mergeOverwrite (dict "http" (dict "listen" "0.0.0.0:7432")) (deepCopy .Values.config) | toYaml -}}
 {{- else -}}
 {{- toYaml .Values.config -}}
 {{- end -}}
@@ -20,13 +18,6 @@
 {{- $name := trimSuffix `":null` . -}}
 {{- fail (printf "`%s` in `config` is blank or null, which Helm cannot tell apart in a map: give it a value or remove it, or write `config: |` to keep an intended `null`" $name) -}}
 {{- end -}}
-{{- end }}
-
-{{/* Not empty unless the image is known to read PGOUTBOX_POD_IP. Releases before 0.3.0 need `http.listen` for the probes. */}}
-{{- define "pgoutbox.image.mayBeOld" -}}
-{{- $tag := .Values.image.tag | default .Chart.AppVersion | toString -}}
-{{- $version := regexFind "^v?(0|[1-9][0-9]*)([.](0|[1-9][0-9]*)){2}" $tag | default "0.0.0" -}}
-{{- if semverCompare "<0.3.0" $version }}true{{ end -}}
 {{- end }}
 
 {{/* The configuration as JSON, for the settings that the chart depends on. */}}

@@ -1,8 +1,7 @@
 {{- /* A hook's Job with its own Secret and ServiceAccount, because those of the relays may not
-       exist when it runs. All three have the same phases: Argo CD does not recognize `post-delete`
-       in a list. It takes a map with `root`, `suffix`, `phases`, `weight`, `annotations`,
-       `container`, `args`, `env` and `backoffLimit`. `annotations` replace the chart's, and an empty
-       `helm.sh/hook` among them makes all three ordinary objects. */}}
+       exist when it runs. All three have the same phases. It takes a map with `root`, `suffix`,
+       `phases`, `weight`, `annotations`, `container`, `args`, `env` and `backoffLimit`. `annotations`
+       replace the chart's, and an empty `helm.sh/hook` among them makes all three ordinary objects. */}}
 {{- define "pgoutbox.hook" -}}
 {{- $name := printf "%s-%s" (include "pgoutbox.name" .root) .suffix }}
 {{- $defaults := dict
@@ -37,19 +36,9 @@ metadata:
 spec: {{- include "pgoutbox.job" . | nindent 2 }}
 {{- end }}
 
-{{- /* Not empty if an uninstall first checks that `drop` will succeed. The check needs PostgreSQL.
-       It is left out with `--force`, which accepts a loss of events, with `--slot` and `--trial`,
-       which name something else to remove, and with `--dry-run`, which removes nothing. */}}
-{{- define "pgoutbox.drop.isChecked" -}}
-{{- $isPostgres := not (include "pgoutbox.config.json" . | fromJson).source.cassandra -}}
-{{- $isPlain := not (regexMatch "(^| )--(force|slot|trial|dry-run)" (join " " .Values.drop.args)) -}}
-{{- if and $isPostgres $isPlain }}true{{ end -}}
-{{- end }}
-
-{{- /* `init` runs before the relays, which need its slot. `drop` runs after them, because it refuses
-       while one has the slot. `reshard` runs before `init`, which refuses a count that differs from
-       the stored one. */}}
-{{- $hooks := dict "init" "pre-install,pre-upgrade" "reshard" "pre-upgrade" "drop" "post-delete" }}
+{{- /* `init` runs before the relays, which need its slot. `reshard` runs before `init`, which refuses
+       a count that differs from the stored one. */}}
+{{- $hooks := dict "init" "pre-install,pre-upgrade" "reshard" "pre-upgrade" }}
 {{- range $command, $phases := $hooks }}
 {{- $values := index $.Values $command }}
 {{- if and $values.enabled (not $.Values.prometheus.rulesOnly) }}
@@ -57,21 +46,12 @@ spec: {{- include "pgoutbox.job" . | nindent 2 }}
 {{- $args := $isReshard | ternary (list $command "--to" (int $.Values.shards | toString)) (list $command) }}
 {{- /* Argo CD runs `pre-upgrade` hooks at the first sync too, when there is no relay to reshard. It always
        renders an install, so Helm's upgrades still fail for a mistyped slot. The variable sets
-       `--if-exists`, which images up to 0.8.0 would reject as a flag. */}}
+       `--if-exists`, which `args` may have too, and a flag cannot be repeated. */}}
 {{- $env := and $isReshard $.Release.IsInstall | ternary (dict "PGOUTBOX_RESHARD_IF_EXISTS" "true") dict }}
-{{- /* After `helm upgrade --reuse-values`, `backoffLimit` and `idle` can be missing. */}}
+{{- /* After `helm upgrade --reuse-values`, `backoffLimit` can be missing. */}}
 {{- include "pgoutbox.hook" (dict
   "root" $ "suffix" $command "phases" $phases "weight" ($isReshard | ternary -2 0) "annotations" $values.annotations
   "container" $command "args" (concat $args $values.args) "env" $env
-  "backoffLimit" (dig "backoffLimit" (eq $command "drop" | ternary 3 1) $values)) }}
-{{- if and (eq $command "drop") (include "pgoutbox.drop.isChecked" $) }}
-{{- /* PGOUTBOX_DROP_IDLE sets `--idle`. It is a variable because images up to 0.7.0 would reject the
-       flag. `--force` lets their dry run pass beside a running relay, and newer images ignore
-       `--force` when `--idle` is set. A dry run changes nothing. */}}
-{{- include "pgoutbox.hook" (dict
-  "root" $ "suffix" "drop-check" "phases" "pre-delete" "weight" 0 "annotations" $values.annotations
-  "container" $command "args" (concat (list "drop" "--dry-run" "--force") $values.args)
-  "env" (dict "PGOUTBOX_DROP_IDLE" ($values.idle | default "10s")) "backoffLimit" 0) }}
-{{- end }}
+  "backoffLimit" (dig "backoffLimit" 1 $values)) }}
 {{- end }}
 {{- end }}

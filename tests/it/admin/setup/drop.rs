@@ -152,7 +152,7 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
 async fn an_idle_check_accepts_a_running_relay_only_without_new_events(server: Server) {
     let database = Database::create(server, "idle").await;
     let settings = stdout_settings(&database);
-    // The Helm chart passes `--force` too, which must not weaken the check.
+    // `--force` must not weaken the check.
     let idle_for = |period: &'static str| ["--dry-run", "--force", "--idle", period];
     let before_init = run_drop_ok(&database, &settings, &idle_for("5s")).await;
     assert!(before_init.starts_with("nothing to drop"), "{before_init}");

@@ -7,12 +7,11 @@
 //! | `small` | The example in the chart's README |
 //! | `full` | Many optional values, including hooks and additions to the pods |
 //! | `shards` | Three shards |
-//! | `older` | An image tagged with a commit. It may predate 0.3.0, and then cannot derive its listen address from `PGOUTBOX_POD_IP` |
 //! | `tls` | An HTTP endpoint with TLS |
 //! | `flux` | A chart version with a long suffix, a Secret in the same release, and custom labels and annotations |
-//! | `openshift` | A cluster with OpenShift's API, and a hook whose annotations are replaced |
+//! | `openshift` | A cluster with OpenShift's API, a hook whose annotations are replaced, and no Service |
 //!
-//! The chart runs `pgoutbox init`, `reshard` and `drop` as Jobs that are Helm *hooks*. In every
+//! The chart runs `pgoutbox init` and `reshard` as Jobs that are Helm *hooks*. In every
 //! release, object names start with `shop-pgoutbox`. The values of `shards` ask for the service
 //! account `existing`. The relay's default HTTP port is 7432.
 
@@ -193,7 +192,7 @@ fn each_shard_has_its_own_pods_port_and_disruption_budget() {
 
 #[test]
 fn hooks_cover_all_shards() {
-    for command in ["init", "reshard", "drop"] {
+    for command in ["init", "reshard"] {
         let job = sharded_object("Job", &format!("shop-pgoutbox-{command}"));
         assert_eq!(env_var(&job, "PGOUTBOX_SHARDS"), Some("3"), "{command}");
         assert_eq!(env_var(&job, "PGOUTBOX_SHARD"), None, "{command}");
@@ -221,8 +220,8 @@ fn an_upgrade_reshards_before_init() {
 fn custom_pod_values_are_merged_into_relay_and_hook_pods() {
     let objects = rendered_objects("full");
     let workloads: Vec<_> = objects.iter().filter(|it| pod_template(it).is_object()).collect();
-    // They are the relay's Deployment, the administrator's CronJob and three hook Jobs.
-    assert_eq!(workloads.len(), 5);
+    // They are the relay's Deployment, the administrator's CronJob and the Job of `init`.
+    assert_eq!(workloads.len(), 3);
     let names = |list: &Value| -> Value {
         list.as_array().unwrap().iter().map(|it| it["name"].clone()).collect()
     };
@@ -284,9 +283,9 @@ fn the_keys_of_the_files_secret_are_not_variables() {
 
 #[test]
 fn hooks_give_up_soon_keep_their_logs_and_are_not_selected_as_relays() {
-    for (command, retries) in [("init", 1), ("reshard", 1), ("drop-check", 0), ("drop", 3)] {
+    for command in ["init", "reshard"] {
         let job = sharded_object("Job", &format!("shop-pgoutbox-{command}"));
-        assert_eq!(job["spec"]["backoffLimit"], retries, "{command}");
+        assert_eq!(job["spec"]["backoffLimit"], 1, "{command}");
         let annotations = &job["metadata"]["annotations"];
         assert_eq!(annotations["helm.sh/hook-delete-policy"], "before-hook-creation");
         let labels = &pod_template(&job)["metadata"]["labels"];
@@ -295,23 +294,13 @@ fn hooks_give_up_soon_keep_their_logs_and_are_not_selected_as_relays() {
     }
 }
 
+/// The cleanup of a failed install would run such a hook too, when the slot is still needed.
 #[test]
-fn an_uninstall_is_checked_first_unless_the_drop_is_forced() {
-    let check = sharded_object("Job", "shop-pgoutbox-drop-check");
-    assert_eq!(check["metadata"]["annotations"]["helm.sh/hook"], "pre-delete");
-    // The check is a dry run. `PGOUTBOX_DROP_IDLE` sets its option `--idle`, the time for which it
-    // watches for new events. Images up to 0.7.0 lack that option, and need `--force` for the dry
-    // run to pass beside a running relay.
-    let arguments = json!(["drop", "--dry-run", "--force", "--url", "$(ADMIN_URL)"]);
-    assert_eq!(container(&check)["args"], arguments);
-    assert_eq!(env_var(&check, "PGOUTBOX_DROP_IDLE"), Some("10s"));
-
-    let drop = sharded_object("Job", "shop-pgoutbox-drop");
-    assert_eq!(container(&drop)["args"], json!(["drop", "--url", "$(ADMIN_URL)"]));
-    assert_eq!(env_var(&drop, "PGOUTBOX_DROP_IDLE"), None);
-
-    // The values of `older` pass `--force`, so its only Job is the drop itself.
-    assert_eq!(rendered_objects("older").iter().filter(|it| it["kind"] == "Job").count(), 1);
+fn no_hook_runs_at_an_uninstall() {
+    for object in rendered_objects("shards") {
+        let phases = object["metadata"]["annotations"]["helm.sh/hook"].as_str().unwrap_or("");
+        assert!(!phases.contains("delete"), "{}", object["metadata"]["name"]);
+    }
 }
 
 #[test]
@@ -325,8 +314,8 @@ fn each_shard_has_a_sticky_service_that_prometheus_does_not_scrape() {
         // The ServiceMonitor selects the ports to scrape by their name.
         assert_ne!(service["spec"]["ports"][0]["name"], monitor["spec"]["endpoints"][0]["port"]);
     }
-    // The values of `older` turn the Service off.
-    assert!(rendered_objects("older").iter().all(|it| it["kind"] != "Service"));
+    // The values of `openshift` turn the Service off.
+    assert!(rendered_objects("openshift").iter().all(|it| it["kind"] != "Service"));
 }
 
 #[test]

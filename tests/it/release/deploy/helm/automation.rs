@@ -165,12 +165,3 @@ fn pods_name_a_user_except_on_openshift() {
         }
     }
 }
-
-/// The cleanup of a failed install runs the hook too, which can drop a slot that is still needed.
-#[test]
-fn no_example_enables_the_drop_hook() {
-    let drop_key = Regex::new(r"(?m)^ *drop:").unwrap();
-    for page in ["docs/kubernetes.md", "docs/many-relays.md", &format!("{CHART}/README.md")] {
-        assert!(!drop_key.is_match(&read_repo_file(page)), "{page}");
-    }
-}

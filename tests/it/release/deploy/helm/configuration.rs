@@ -13,7 +13,7 @@ use super::{
     config_secret, deployment, read_repo_file, rendered_objects, sharded_object, workloads,
 };
 
-const RELEASES: [&str; 7] = ["small", "full", "shards", "older", "tls", "flux", "openshift"];
+const RELEASES: [&str; 6] = ["small", "full", "shards", "tls", "flux", "openshift"];
 
 /// Returns the `pgoutbox.yaml` of a workload's pods.
 fn mounted_config(release: &str, workload: &Value) -> String {
@@ -73,11 +73,10 @@ fn helm_argo_cd_and_flux_keep_the_secret_of_the_relays() {
     }
 }
 
-/// The relays' Secret does not exist before an install. If the hooks shared another one, it would
-/// have to list all of their phases, and Argo CD does not recognize `post-delete` in a list.
+/// The relays' Secret does not exist yet when a hook runs.
 #[test]
 fn each_hook_has_a_temporary_secret_of_its_own_phase() {
-    for suffix in ["init", "reshard", "drop-check", "drop"] {
+    for suffix in ["init", "reshard"] {
         let job = sharded_object("Job", &format!("shop-pgoutbox-{suffix}"));
         let secret = config_secret("shards", &job);
         let annotations = &secret["metadata"]["annotations"];
@@ -103,7 +102,7 @@ fn a_configuration_given_as_text_is_unchanged() {
 /// configuration. It supplies every secret that one of the releases references.
 #[test]
 fn the_relay_accepts_the_mounted_configuration() {
-    for release in ["small", "full", "shards", "older"] {
+    for release in ["small", "full", "shards"] {
         let directory = TempDir::new().unwrap();
         let file = directory.path().join("pgoutbox.yaml");
         fs::write(&file, mounted_config(release, &deployment(release))).unwrap();
@@ -120,21 +119,7 @@ fn the_relay_accepts_the_mounted_configuration() {
 
         let shown = String::from_utf8(output.stdout).unwrap();
         let shown: Value = serde_saphyr::from_str(&shown).unwrap();
-        // The pod's IP is an IPv6 address, so the relay listens on IPv6 unless the chart has set an
-        // address.
-        let listen = if release == "older" { "0.0.0.0:7432" } else { "[::]:7432" };
-        assert_eq!(shown["http"]["listen"], listen);
-    }
-}
-
-/// The chart sets `http.listen` only if the image's tag does not prove a version of at least 0.3.0.
-/// Either way, it must keep the `http.token` that the values of both releases have.
-#[test]
-fn only_an_image_that_may_be_older_gets_a_listen_address() {
-    for (release, listen) in [("older", json!("0.0.0.0:7432")), ("full", Value::Null)] {
-        let text = mounted_config(release, &deployment(release));
-        let config: Value = serde_saphyr::from_str(&text).unwrap();
-        assert_eq!(config["http"]["listen"], listen, "{release}");
-        assert_eq!(config["http"]["token"], "${env:HTTP_TOKEN}", "{release}");
+        // The pod's IP is an IPv6 address, so the relay listens on IPv6.
+        assert_eq!(shown["http"]["listen"], "[::]:7432", "{release}");
     }
 }
