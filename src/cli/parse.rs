@@ -21,11 +21,16 @@ const CONFIG_OPTION: &str = "config";
 const SYNONYMS: [(&str, &str); 3] =
     [("replay", "resend"), ("start", "run"), ("validate", "config validate")];
 
+/// How the options of `resend` that redirect events begin, as in `--to-topic`.
+const REDIRECT_PREFIX: &str = "--to-";
+
 /// Parses `words`, of which the first is the program's name.
 pub(super) fn command_line(words: &[OsString]) -> Result<Cli, clap::Error> {
     let mut program = help::with_grouped_commands(Cli::command());
-    let matches =
-        program.try_get_matches_from_mut(words).map_err(|error| suggest_synonym(error, words))?;
+    let matches = program
+        .try_get_matches_from_mut(words)
+        .map_err(|error| suggest_synonym(error, words))
+        .map_err(suggest_filter_instead_of_redirect)?;
     let cli = Cli::from_arg_matches(&matches)?;
 
     // clap checks a command's conflicts before it hands down a `-c` that precedes the command.
@@ -66,6 +71,24 @@ fn suggest_synonym(mut error: clap::Error, words: &[OsString]) -> clap::Error {
         && let Some((_, command)) = SYNONYMS.into_iter().find(|(synonym, _)| *synonym == typed)
     {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(command.to_owned()));
+    }
+    error
+}
+
+/// Replaces clap's suggestion of a redirect, as of `--to-topic` for `resend --topic`. The user
+/// probably wants a filter, and a redirect cannot be undone.
+fn suggest_filter_instead_of_redirect(mut error: clap::Error) -> clap::Error {
+    let is_redirect = |kind| match error.get(kind) {
+        Some(ContextValue::String(option)) => option.starts_with(REDIRECT_PREFIX),
+        _ => false,
+    };
+    if is_redirect(ContextKind::SuggestedArg) && !is_redirect(ContextKind::InvalidArg) {
+        error.remove(ContextKind::SuggestedArg);
+        // The usage line has the suggested option too.
+        error.remove(ContextKind::Usage);
+        let tip = "events cannot be selected by destination; use '--aggregate-type', '--type' or \
+                   '--key', and add '--dry-run' to see where they go";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }

@@ -32,7 +32,6 @@ use self::redirect::RedirectArgs;
 use self::requirement::DeliveryRequirement;
 use super::endpoint::warn_of_database_url;
 use super::parked::RelayClient;
-use super::prompt::{count_down, print_warning};
 use super::screen::{Screen, StatusLine, print_note};
 use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
@@ -57,7 +56,7 @@ Examples:
   pgoutbox resend -c orders.yaml --cancel";
 
 /// The IDs of the arguments that cannot be combined with `--incomplete` or `--dismiss`.
-const OTHER_SELECTIONS: [&str; 14] = [
+const OTHER_SELECTIONS: [&str; 10] = [
     "id",
     "event_type",
     "aggregate_type",
@@ -67,10 +66,6 @@ const OTHER_SELECTIONS: [&str; 14] = [
     "only",
     "to_topic",
     "to_exchange",
-    "topic",
-    "subject",
-    "path",
-    "exchange",
     "no_wait",
 ];
 
@@ -255,13 +250,6 @@ impl ResendArgs {
         let lines = plan::lines(plan, config);
         Screen::scrolling().show(&lines).map_err(output_failure)?;
 
-        // Warn if the user seems to have mistaken an option such as `--topic`, which redirects
-        // events, for a filter.
-        if let Some(lines) = self.redirect.warning(config, &plan.forecast) {
-            let skips_countdown = self.yes || self.dry_run;
-            print_warning(&lines);
-            count_down(skips_countdown);
-        }
         // A dry run has no result, so its exit code comes from the forecast. A real run fails this
         // early only if it can send nothing. Otherwise it sends what it can, even with
         // `--strict`, and `watch` checks the result afterwards.
@@ -320,8 +308,8 @@ impl ResendArgs {
             aggregate_type: self.aggregate_type.clone(),
             since: self.since.clone(),
             until: self.until.clone(),
-            topic: self.redirect.topic(),
-            exchange: self.redirect.exchange(),
+            topic: self.redirect.to_topic.clone(),
+            exchange: self.redirect.to_exchange.clone(),
             routing_key: self.redirect.routing_key.clone(),
             all: self.all,
             only: self.only,

@@ -5,8 +5,6 @@
 
 use std::sync::Arc;
 
-use regex::Regex;
-
 use super::{ConfigError, Location, Rename, did_you_mean, most_similar};
 
 /// The placeholders whose value describes the event's origin rather than one of its columns.
@@ -142,25 +140,6 @@ impl TemplateText {
             Some(rename) => rename.apply(&text).into_owned(),
             None => text,
         })
-    }
-
-    /// Returns whether the template could render as `name` for some row. A template with both a
-    /// placeholder and a regex replacement is assumed to be able to produce any name.
-    pub fn can_produce(&self, name: &str) -> bool {
-        if let Some(literal) = self.literal() {
-            return literal == name;
-        }
-        if self.rename.is_some() {
-            return true;
-        }
-        let mut pattern = String::new();
-        for part in &self.parts {
-            match part {
-                TemplatePart::Literal(text) => pattern.push_str(&regex::escape(text)),
-                TemplatePart::Placeholder(..) => pattern.push_str(".*"),
-            }
-        }
-        Regex::new(&format!("^{pattern}$")).is_ok_and(|regex| regex.is_match(name))
     }
 
     /// Renders the template with `value` for every placeholder, and without the regex replacement.

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::dead_letter::override_headers;
 use super::event::{Destination, RoutedEvent};
-use crate::config::{RouteConfig, TargetConfig};
 
 /// The header that distinguishes a resent message from the original. Its value is the time at which
 /// the resend was requested, and not the time of sending, so that a redelivery of the resent
@@ -24,22 +23,6 @@ pub enum ResendRedirect {
 }
 
 impl ResendRedirect {
-    /// Whether one of `routes` can send events or dead letters to this topic or exchange. A route's
-    /// destination is a template, so a route to `orders.${region}` overlaps with the topic
-    /// `orders.eu`.
-    pub fn overlaps(&self, routes: &[RouteConfig]) -> bool {
-        let can_send_here = |target: &TargetConfig| match (self, target) {
-            (Self::Topic(name), TargetConfig::Topic { topic, .. }) => topic.can_produce(name),
-            (Self::Exchange(name, _), TargetConfig::Exchange { exchange, .. }) => {
-                exchange.can_produce(name)
-            }
-            _ => false,
-        };
-        routes.iter().any(|route| {
-            can_send_here(&route.target) || route.dead_letter().is_some_and(can_send_here)
-        })
-    }
-
     /// Returns the destination for an event that is normally routed to `original`. Returns `None`
     /// if one of the two is a topic and the other an exchange.
     pub fn redirect(&self, original: &Destination) -> Option<Destination> {

@@ -91,10 +91,10 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
         &format!("{resend} --to-topic {rebuild}"),
         &["is compacted"],
     );
-    // With `--all`, the topic gets all events of the key. `--topic` is an alias of `--to-topic`,
-    // and `--strict` makes the command fail if any selected event is not sent.
+    // With `--all`, the topic gets all events of the key. `--strict` makes the command fail if any
+    // selected event is not sent.
     let plan = format!("300 events to `{rebuild}` instead of");
-    let redirect = format!("resend --all --topic {rebuild} --strict");
+    let redirect = format!("resend --all --to-topic {rebuild} --strict");
     assert_contains_all(&run_successfully(&fixture.settings, &redirect), &[&plan, "300 of 300"]);
     let records = fixture.reader.read_to_end().iter().filter(|it| it.topic == rebuild);
     assert_eq!(records.map(event_number_of).collect::<Vec<_>>(), Vec::from_iter(0..300));

@@ -13,6 +13,7 @@ in_fast_suite!(
     alerts_alone_lists_the_rules,
     an_option_of_the_listing_is_refused_before_a_subcommand,
     a_synonym_suggests_the_command_with_its_meaning,
+    an_option_that_looks_like_a_filter_suggests_no_redirect,
     relay_and_url_both_give_the_address_of_the_relay,
 );
 
@@ -129,4 +130,16 @@ fn relay_and_url_both_give_the_address_of_the_relay() {
             assert_refused(&line, "such as `--relay http://");
         }
     }
+}
+
+fn an_option_that_looks_like_a_filter_suggests_no_redirect() {
+    for option in ["--topic", "--topics", "--subject", "--path", "--exchange", "--queue", "--to"] {
+        let outcome = run(&format!("resend -c orders.yaml --all {option} orders"));
+        assert_eq!(outcome.code, Some(2), "{outcome:?}");
+        assert!(outcome.stderr.contains(&format!("unexpected argument '{option}'")), "{outcome:?}");
+        assert!(!outcome.stderr.contains("--to-"), "{outcome:?}");
+    }
+    assert_refused("resend --topic=orders", "use '--aggregate-type'");
+    // A misspelled redirect is still corrected.
+    assert_refused("resend --all --to-topc rebuild", "'--to-topic'");
 }

@@ -187,7 +187,7 @@ async fn logins_work_over_mutual_tls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_rejects_a_path_override_if_routes_have_both_subjects_and_paths() {
-    // Nothing listens on port 1. The command must reject `--path` from the routes alone, without
+    // Nothing listens on port 1. The command must reject `--to-path` from the routes alone, without
     // reaching either sink.
     let outbox = SinkOutbox::create(json!({"nats": {"servers": "127.0.0.1:1"}}), json!({})).await;
     outbox.insert_many(0..1).await;
@@ -196,7 +196,7 @@ async fn a_resend_rejects_a_path_override_if_routes_have_both_subjects_and_paths
         json!([{"match": {"aggregate_type": "order"}, "sink": "out"}, {"sink": "hook"}]),
     );
     let (passed, output) =
-        run_pgoutbox(&settings, "resend", &["--all", "--path", "/again", "--dry-run"]);
+        run_pgoutbox(&settings, "resend", &["--all", "--to-path", "/again", "--dry-run"]);
     assert!(!passed && output.contains("both subjects and paths"), "{output}");
 }
 

@@ -131,7 +131,7 @@ async fn a_redirected_resend_does_not_hide_a_loss(server: Server) {
 
     // All three events are lost from `order`, and resending them to another topic does not change
     // that.
-    let redirect = format!("pgoutbox resend --all --topic {}", history.topics.name("rebuild"));
+    let redirect = format!("pgoutbox resend --all --to-topic {}", history.topics.name("rebuild"));
     history.resend(&settings, &[redirect]).await;
     history.assert_missing_count(&settings, 3).await;
 }
