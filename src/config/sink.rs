@@ -46,9 +46,8 @@ const SINK_KINDS: &[(&str, SinkParser)] = &[
     ("nats", |field| parse_nats(field).map(SinkConfig::Nats)),
     ("sqs", |field| parse_amazon(field, AmazonService::Sqs).map(SinkConfig::Amazon)),
     ("sns", |field| parse_amazon(field, AmazonService::Sns).map(SinkConfig::Amazon)),
-    // These sinks have no settings, so any key is an error.
+    // This sink has no settings, so any key is an error.
     ("stdout", |field| field.map_with_keys(&[]).map(|_| SinkConfig::Stdout)),
-    ("null", |field| field.map_with_keys(&[]).map(|_| SinkConfig::Null)),
 ];
 
 #[derive(Clone, Debug)]
@@ -60,7 +59,8 @@ pub enum SinkConfig {
     /// An `sqs` or `sns` sink.
     Amazon(AmazonConfig),
     Stdout,
-    /// This sink discards its events. Only benchmarks and tests configure it.
+    /// This sink discards its events. Only benchmarks and tests can configure it, with the feature
+    /// `internals`. It also stands for an invalid sink while an inspection continues.
     Null,
 }
 
@@ -308,11 +308,15 @@ pub(super) fn parse_sinks(
 
 /// Parses one sink, which is a map whose only key is the kind of sink.
 fn parse_sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
-    let mut kinds: Vec<&str> = SINK_KINDS.iter().map(|(kind, _)| *kind).collect();
+    // The sink that discards its events is not among the kinds, so that no error suggests it.
+    #[cfg(feature = "internals")]
+    if let [("null", settings)] = *field.map_entries()? {
+        return settings.map_with_keys(&[]).map(|_| SinkConfig::Null);
+    }
+
+    let kinds: Vec<&str> = SINK_KINDS.iter().map(|(kind, _)| *kind).collect();
     field.map_with_keys(&kinds)?;
     let [(kind, settings)] = *field.map_entries()? else {
-        // The sink that discards its events is never suggested.
-        kinds.retain(|kind| *kind != "null");
         return Err(
             field.invalid(&format!("must have exactly one of the keys `{}`", kinds.join("`, `")))
         );

@@ -30,6 +30,17 @@ pub(super) const SLOT_LINE: &str = "    slot: orders\n";
 const KAFKA_SINK: &str = "sinks:\n  events: {kafka: {brokers: localhost:9092}}\n";
 
 #[test]
+fn the_sink_that_discards_events_is_only_for_tests_and_never_suggested() {
+    let parse_sink =
+        |sink: &str| parse(&config_text(SLOT_LINE, &format!("sinks: {{a: {sink}}}\n")));
+    assert_eq!(parse_sink(r#"{"null": {}}"#).is_ok(), cfg!(feature = "internals"));
+    for sink in ["{nul: {}}", "{elsewhere: {}}"] {
+        let error = parse_sink(sink).unwrap_err();
+        assert!(!error.contains("`null`"), "{error}");
+    }
+}
+
+#[test]
 fn a_file_with_only_a_url_gets_all_defaults() {
     let config = parse("source: {postgres: {url: postgres://localhost/shop}}").unwrap();
     assert_eq!(config.name, "pgoutbox");
@@ -86,7 +97,7 @@ sinks:
       brokers: ${env:BROKERS}
       properties: {compression.type: lz4, linger.ms: 5}
   console: {stdout: {}}
-  nowhere: {"null": {}}
+  spare: {stdout: {}}
 routes:
   - match: {aggregate_type: payment, event_type: [taken, returned], tenant: {regex: "[a-c]"}}
     sink: console
@@ -157,7 +168,7 @@ fn tables_keep_their_exact_names_and_columns() {
 fn sinks_keep_the_files_order() {
     let config = parse(FULL_CONFIG).unwrap();
     let names: Vec<&str> = config.sinks.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(names, ["events", "console", "nowhere"]);
+    assert_eq!(names, ["events", "console", "spare"]);
     let SinkConfig::Kafka(kafka) = &config.sinks[0].1 else { panic!("kafka") };
     assert_eq!(kafka.brokers, ["a:9092", "b:9093"]);
     assert_eq!(kafka.properties["linger.ms"].expose(), "5");
