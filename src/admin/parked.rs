@@ -10,7 +10,7 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::store::parked::{self};
 use crate::primitives::failure::Failure;
 use crate::relay::parked::{ParkedFilter, ParkedState};
-use crate::report::parked::{ParkedEventSummary, ParkedRow};
+use crate::report::parked::{NO_SLOT_FIX, ParkedEventSummary, ParkedRow};
 
 /// The parked events of one relay, or of a set of shards.
 pub enum ParkedTable {
@@ -46,7 +46,9 @@ impl ParkedTable {
         let slots: Vec<_> =
             config.selected_shards().into_iter().filter_map(|it| it.source.slot).collect();
         if slots.is_empty() {
-            return Err(Failure::configuration("parking requires `source.postgres.slot`"));
+            return Err(
+                Failure::configuration("parking requires `source.postgres.slot`").fix(NO_SLOT_FIX)
+            );
         }
         refresh.await;
         let session =

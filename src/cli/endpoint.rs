@@ -9,7 +9,7 @@ use crate::config::{Config, HttpTls, SourceConfig};
 use crate::net::http_client::{HttpError, RelayPeer};
 use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
-use crate::service::status::{ProblemTracker, SourceIdentity, StatusSnapshot, list_attention};
+use crate::service::status::{SourceIdentity, StatusSnapshot};
 
 /// Returns a client for the relay at `url`. It uses the TLS settings of `config`, or the defaults
 /// if there is none.
@@ -84,22 +84,13 @@ pub(super) async fn fetch_status(peer: &RelayPeer) -> Result<(Value, StatusSnaps
 
     let parsed = serde_json::from_slice::<Value>(response.body())
         .and_then(|document| Ok((StatusSnapshot::deserialize(&document)?, document)));
-    let (mut status, document) = parsed.map_err(|error| {
+    let (status, document) = parsed.map_err(|error| {
         Failure::definite(format!(
             "`{url}/status` did not return a relay status that this version can read"
         ))
         .cause(error)
         .fix(wrong_address_fix)
     })?;
-
-    // Older relays do not list their problems or what needs attention, so derive those from the
-    // rest of the status.
-    if document.get("problems").is_none() {
-        status.problems = ProblemTracker::default().update(&status);
-    }
-    if document.get("attention").is_none() {
-        status.attention = list_attention(&status);
-    }
     Ok((document, status))
 }
 

@@ -16,10 +16,8 @@ use crate::service::status::SourceIdentity;
 struct RelayIdentity {
     /// The Cassandra consumer group.
     group: Option<String>,
-    /// The replication slot in use, which differs for each shard. A polling relay has none.
-    slot: Option<String>,
-    /// The configured database and `slot` setting, which all shards share. Relays before version
-    /// 0.7.0 do not report them.
+    /// The configured database and `slot` setting, which all shards share. Only a PostgreSQL relay
+    /// has them.
     source: Option<SourceIdentity>,
 }
 
@@ -29,18 +27,11 @@ struct RelayIdentity {
 pub(super) struct ExpectedRelay {
     group: Option<String>,
     source: Option<SourceIdentity>,
-    /// The slots of all shards.
-    slots: Vec<String>,
 }
 
 impl ExpectedRelay {
     pub(super) fn from_config(config: &Config) -> Self {
-        let shards = config.postgres().map_or_default(|it| it.all_shards());
-        Self {
-            group: config.source.group().map(str::to_owned),
-            source: SourceIdentity::of(config),
-            slots: shards.into_iter().filter_map(|shard| shard.source.slot).collect(),
-        }
+        Self { group: config.source.group().map(str::to_owned), source: SourceIdentity::of(config) }
     }
 
     /// Fails if `status`, the answer from the configured address `url`, is certainly that of
@@ -66,17 +57,11 @@ impl ExpectedRelay {
         }
 
         let expected_slot = self.source.as_ref().and_then(|it| it.slot.as_deref());
-        match (&actual.source, &actual.slot) {
-            (Some(source), _) if source.slot.as_deref() != expected_slot => {
-                Some(describe_difference("slot", source.slot.as_deref(), expected_slot))
-            }
-            // A relay before version 0.7.0 reports only the slot that it reads, which must then be
-            // the slot of a configured shard.
-            (None, Some(slot)) if expected_slot.is_some() && !self.slots.contains(slot) => {
-                Some(describe_difference("slot", Some(slot), expected_slot))
-            }
-            _ => None,
+        let actual_slot = actual.source?.slot;
+        if actual_slot.as_deref() == expected_slot {
+            return None;
         }
+        Some(describe_difference("slot", actual_slot.as_deref(), expected_slot))
     }
 }
 

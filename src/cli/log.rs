@@ -3,12 +3,8 @@
 //!
 //! Logs must never contain payloads or secrets, so the libraries that would log them are silenced
 //! at every level.
-//!
-//! `moved` keeps the earlier paths of modules working in a log filter.
 
 mod escaped;
-mod hint;
-mod moved;
 mod plain;
 
 use std::env::{self, VarError};
@@ -21,8 +17,6 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::escaped::{EscapedFields, EscapedJson};
-use self::hint::WithHint;
-use self::moved::{WithReleasedTarget, with_current_paths};
 use crate::primitives::failure::Failure;
 
 /// The environment variable with the log filter, such as `info,pgoutbox::relay=debug`. An invalid
@@ -73,7 +67,7 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
             return Err(Failure::configuration(message));
         }
         _ => fallback_filter()
-            .and_then(|text| EnvFilter::try_new(with_current_paths(&text)).ok())
+            .and_then(|text| EnvFilter::try_new(text).ok())
             .unwrap_or_else(|| EnvFilter::new(default_level)),
     };
 
@@ -95,21 +89,14 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
         builder.fmt_fields(EscapedFields).finish().with(silencing_layer).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);
-        // Two wrappers keep operators' saved log searches working. `WithReleasedTarget` logs a
-        // moved module under its earlier path, and `WithHint` copies the field `fix` to its
-        // deprecated name `hint`. `EscapedJson` then escapes unprintable characters.
-        json.map_event_format(|json| EscapedJson(WithHint(WithReleasedTarget(json))))
-            .finish()
-            .with(silencing_layer)
-            .try_init()
+        json.map_event_format(EscapedJson).finish().with(silencing_layer).try_init()
     };
     // This fails only if a subscriber is already installed, which is harmless.
     drop(installation);
     Ok(())
 }
 
-/// Parses the value of `PGOUTBOX_LOG`, and translates the earlier paths of moved modules to their
-/// current ones.
+/// Parses the value of `PGOUTBOX_LOG`.
 fn parse_filter(text: &str) -> Result<EnvFilter, Failure> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     for part in &parts {
@@ -126,7 +113,7 @@ fn parse_filter(text: &str) -> Result<EnvFilter, Failure> {
         }
         part.parse::<Directive>().map_err(|error| invalid_directive().cause(error))?;
     }
-    EnvFilter::try_new(with_current_paths(&parts.join(","))).map_err(|error| {
+    EnvFilter::try_new(parts.join(",")).map_err(|error| {
         Failure::configuration(format!("invalid environment variable `{FILTER_VARIABLE}`"))
             .cause(error)
     })
@@ -145,14 +132,6 @@ mod tests {
             ("[span]=debug", "[span]=debug"),
         ] {
             assert_eq!(parse_filter(text).unwrap().to_string(), expected);
-        }
-    }
-
-    #[test]
-    fn a_module_can_be_named_by_its_earlier_path() {
-        let current = "pgoutbox::postgres::source::wal::guard=debug";
-        for text in ["pgoutbox::postgres::wal::guard=debug", current] {
-            assert!(parse_filter(text).unwrap().to_string().contains(current), "{text}");
         }
     }
 

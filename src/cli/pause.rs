@@ -157,13 +157,12 @@ fn timeout_failure(slot: &str, limit: Duration, statuses: &[StatusSnapshot]) -> 
     let cause = match paused_sinks.find(|paused| !paused.is_drained) {
         Some(paused) => format!("events are still in flight to sink `{}`", paused.sink),
         None => format!(
-            "relay `{slot}` has not confirmed the change; it may have events in flight, have a longer \
-             `monitor.interval`, or run an older release that ignores pauses"
+            "relay `{slot}` has not confirmed the change; it may have events in flight, or a longer \
+             `monitor.interval`"
         ),
     };
-    Failure::transient(format!("timed out after {}: {cause}", show_duration(limit))).fix(
-        "the change remains stored; check the relay's status and version before you rely on it",
-    )
+    Failure::transient(format!("timed out after {}: {cause}", show_duration(limit)))
+        .fix("the change remains stored; check the relay's status before you rely on it")
 }
 
 /// Returns a warning if the broker of `sink` may have events that it has not acknowledged.

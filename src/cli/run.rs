@@ -37,8 +37,8 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 const INIT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Turns on [`Options::awaits_recovery`], so that a relay whose slot is lost halts instead of
-/// exiting. This is an environment variable because, after a rollback, an earlier release would
-/// reject an unknown flag or setting.
+/// exiting. The right choice depends on what supervises the process, so the deployment sets this,
+/// and not the relay's configuration.
 const STAY_HALTED_VARIABLE: &str = "PGOUTBOX_STAY_HALTED";
 
 const EXAMPLES: &str = "\
@@ -85,9 +85,6 @@ pub(super) struct RunArgs {
     /// do not wait 10 s after a warning
     #[arg(long, requires = "prepared")]
     yes: bool,
-    /// Skip this event if it is undeliverable; repeatable. Deprecated: use `pgoutbox parked skip`
-    #[arg(long, value_name = "ID")]
-    skip: Vec<String>,
 }
 
 impl RunArgs {
@@ -106,15 +103,14 @@ struct Trial<'a> {
 }
 
 pub(super) fn run(mut arguments: RunArgs) -> Result<ExitCode, Failure> {
-    let options = Options { skip: std::mem::take(&mut arguments.skip), ..Options::default() };
     match arguments.url.take() {
-        Some(url) => run_trial(arguments, &url, options)?,
-        None => run_configured(&arguments, options)?,
+        Some(url) => run_trial(arguments, &url)?,
+        None => run_configured(&arguments)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> {
+fn run_configured(arguments: &RunArgs) -> Result<(), Failure> {
     // The relay's messages suggest commands such as `pgoutbox status -c FILE`. Make that path
     // absolute, because an operator may run them from another working directory.
     let file = &arguments.config.config;
@@ -131,7 +127,7 @@ fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> 
         has_consent: arguments.yes,
         ..init_options(arguments.create_table, arguments.existing)
     });
-    let options = Options { awaits_recovery: read_stay_halted()?, ..options };
+    let options = Options { awaits_recovery: read_stay_halted()?, ..Options::default() };
     let trial = None;
     start(config, options, setup, trial)
 }
@@ -147,7 +143,7 @@ fn read_stay_halted() -> Result<bool, Failure> {
 }
 
 /// Discovers the outbox at `url`, runs a relay for it, and finally reports what that leaves behind.
-fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), Failure> {
+fn run_trial(arguments: RunArgs, url: &Secret) -> Result<(), Failure> {
     let RunArgs { direct, create_table, existing, yes, .. } = arguments;
     let planning_runtime = runtime()?;
     let discovered = planning_runtime.block_on(DiscoveredSetup::discover(
@@ -185,7 +181,7 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
     drop(planning_runtime);
 
     let trial = Trial { discovered: &discovered, plan: &plan };
-    let outcome = start(plan.config.to_generic(), options, setup, Some(trial));
+    let outcome = start(plan.config.to_generic(), Options::default(), setup, Some(trial));
     if outcome.is_ok() {
         direct::write_stderr(&discovered.next_steps());
         direct::write_stderr(&discovered.leftovers(&plan));

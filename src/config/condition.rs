@@ -32,7 +32,7 @@ pub enum MatchConfig {
 
 impl MatchConfig {
     /// Adapts the condition to a boolean column, whose values are compared as `true` and `false`.
-    /// The configuration may list those in any letter case, or use the deprecated spellings `t`
+    /// The configuration may list those in any letter case, or use PostgreSQL's spellings `t`
     /// and `f`.
     pub fn for_boolean(&self) -> Self {
         let is_accepted = |(short, long): &(&str, &str)| {

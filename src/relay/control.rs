@@ -57,7 +57,7 @@ pub enum ParkedRequest {
         /// Whether to also blank the events' stored values, which makes the skip final. This
         /// selects events that are already skipped too.
         ///
-        /// The field is serialized only if it is set. An older relay then accepts a plain skip,
+        /// The field is serialized only if it is set. Version 0.9.0 then accepts a plain skip,
         /// and rejects an erasure because of the unknown field.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         erase: bool,

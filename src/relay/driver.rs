@@ -339,12 +339,10 @@ impl<'a, S: Source> Driver<'a, S> {
             self.channels.instances.set_kept_lease(true);
         }
 
-        // The log field `again` repeats `redeliveries`, and is kept because earlier releases had
-        // it.
         let confirmed = self.effects.confirm;
         match self.source.finish().await {
             Ok(()) if reopens => {
-                info!(%confirmed, redeliveries, again = redeliveries, "starting a new session");
+                info!(%confirmed, redeliveries, "starting a new session");
             }
             Ok(()) if self.core.in_transaction() => {
                 warn!(%confirmed, "stopped within a transaction; its events will be redelivered");
@@ -362,7 +360,7 @@ impl<'a, S: Source> Driver<'a, S> {
                 info!(%confirmed, "stopped, everything confirmed that was read; later events remain for the next start");
             }
             Ok(()) => {
-                warn!(%confirmed, redeliveries, again = redeliveries, "stopped; unacknowledged events will be redelivered");
+                warn!(%confirmed, redeliveries, "stopped; unacknowledged events will be redelivered");
             }
             Err(failure) => {
                 warn!(%failure, "the last confirmed position may not have reached the server");

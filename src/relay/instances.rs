@@ -89,7 +89,6 @@ impl InstanceChannel {
             name: host::describe_process(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_active: self.role() == StreamRole::Active,
-            has_passed: !tracker.has_faults(),
             faults: fault_ids.as_ref().map(|ids| ids.iter().map(|id| id.digest.clone()).collect()),
             fault_ids: fault_ids.unwrap_or_default(),
             is_worse: matches!(tracker.fitness, Fitness::Worse(_)),

@@ -184,14 +184,11 @@ pub struct ParkedFilter {
     /// The error code of the event's own failure, compared case-insensitively. Events that only
     /// wait have no code.
     pub cause: Option<String>,
-    /// A table, with or without its schema, or a logical message prefix. A command sends the
-    /// filter to the running relay, and older relays reject this field as unknown, so it is
-    /// serialized only if it is set.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// A table, with or without its schema, or a logical message prefix.
     pub table: Option<String>,
     pub all: bool,
     /// Whether a retry may undo the skip of the events that `ids` names. This field is not a
-    /// condition. Like `table`, it is serialized only if it is set.
+    /// condition. Version 0.9.0 rejects it as unknown, so it is serialized only if it is set.
     #[serde(rename = "skipped", skip_serializing_if = "std::ops::Not::not")]
     pub revives_skipped: bool,
     /// The events in the relay's memory that `ids` and `table` select. This field is not a

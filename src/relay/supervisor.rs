@@ -70,8 +70,6 @@ pub struct Options {
     pub journal: Journal,
     /// What this process knows of the relay's instances. The backend must have the same channel.
     pub instances: InstanceChannel,
-    /// IDs of events to skip if they are undeliverable (`run --skip`).
-    pub skip: Vec<String>,
     /// Whether a failure at startup that `pgoutbox recover` repairs halts the relay instead of
     /// ending the process. Its alerts then fire, and its container stays up for that command.
     pub awaits_recovery: bool,
@@ -89,8 +87,6 @@ pub struct Relay<B> {
     pub liveness: Liveness,
     /// See [`Options::journal`].
     pub journal: Journal,
-    /// See [`Options::skip`].
-    pub skip: Vec<String>,
     /// Publishes the relay's state and status to the receivers from [`Relay::status`].
     publisher: Publisher,
     /// The queue for OpenTelemetry spans. To record spans, set it before [`Relay::run`].
@@ -145,7 +141,6 @@ impl<B: Backend> Relay<B> {
             metrics: Arc::new(metrics),
             liveness: Liveness::new(),
             journal: options.journal,
-            skip: options.skip,
             spans: None,
             sink_updates: Arc::default(),
             started_sinks: Vec::new(),

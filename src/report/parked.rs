@@ -9,6 +9,10 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{ParkedState, SelectedEvent, may_skip};
 
+/// What to do about an undeliverable event of a relay that has no `slot`, and so cannot skip it.
+pub const NO_SLOT_FIX: &str = "correct the cause of the failure, or restart the relay: without a slot, that \
+     discards every event that it has not delivered";
+
 /// The summary of one stored event, without its column values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedEventSummary {

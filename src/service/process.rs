@@ -302,12 +302,10 @@ async fn run_until_stop_or_reload(
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
-    // The next relay inherits the journal, what is known about the other instances, and `skip`, the
-    // event IDs given to `run --skip`.
+    // The next relay inherits the journal, and what is known about the other instances.
     let options = Options {
         is_reload: true,
         journal: journal.clone(),
-        skip: relay.skip.clone(),
         instances: relay.instances.clone(),
         ..Options::default()
     };

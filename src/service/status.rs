@@ -241,10 +241,6 @@ impl Status {
             monitor_age_seconds: monitor.lag.looked_at.map(|at| now.seconds_since(at)),
             alerts: alerts.iter().filter(|alert| alert.state == "firing").cloned().collect(),
             reload: self.reloads.status(),
-            hint: match &relay.state {
-                State::Halted { fix, .. } => fix.clone(),
-                _ => None,
-            },
             database_fingerprint: self.database_fingerprint(),
             is_redacted: false,
             relay,
@@ -280,8 +276,6 @@ pub struct StatusSnapshot {
     pub version: String,
     #[serde(flatten)]
     pub relay: RelayStatus,
-    /// A deprecated alias of the field `fix`, which `relay` has while it is halted.
-    pub hint: Option<String>,
     /// When the process started. It is `None` in the status of a release that does not report it.
     pub process_started_at: Option<Timestamp>,
     /// The time since the start or the last reload, which is the period that the counters cover.

@@ -134,8 +134,7 @@ routes: [{sink: kafka, topic: '${aggregate_type}'}]";
         metrics.sink("kafka").unwrap().clone(),
         now,
     );
-    let skip_event_ids = Vec::new();
-    Pipeline::new(&config, dispatch, metrics, journal, skip_event_ids)
+    Pipeline::new(&config, dispatch, metrics, journal)
 }
 
 /// Commits events whose key is their ID modulo [`KEYS`], and spreads the keys over the

@@ -198,8 +198,7 @@ impl<'h> World<'h> {
             true => schema.attach(&self.config).into(),
             false => Rc::clone(&self.config),
         };
-        let skip_event_ids = Vec::new();
-        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, skip_event_ids);
+        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal);
 
         let mut start = self.wal.slot;
         loop {

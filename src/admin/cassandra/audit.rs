@@ -122,12 +122,9 @@ impl GroupAudit {
     pub async fn resolve_resent_rows(&mut self, request: &ResendRequest) -> Result<(), Failure> {
         for (_state_partition, progress, _last_request) in self.resends.read_shards().await? {
             // The shard's last resend must be this request, which `asked_at` identifies, and must
-            // have finished every topic without being canceled. `is_extended` shows
-            // that the relay has read the extension with the ranges. An earlier release ignores the
-            // extension, and so ends the resend without sending these rows.
+            // have finished every topic without being canceled.
             let is_complete = progress.resend.is_some_and(|state| {
                 state.asked_at == request.asked_at
-                    && state.is_extended
                     && state.canceled_at.is_none()
                     && request.from.keys().all(|topic| state.done.contains(topic))
             });

@@ -266,21 +266,6 @@ impl ResendStore for GroupResends {
             return Err(Failure::definite("the last resend did not reach every shard")
                 .fix("request it again"));
         }
-        // Report a resend that a relay of an earlier release has ignored. Such a relay does not
-        // know the options in `ResendExtension`, such as `--only`, and would resend the wrong
-        // events. A request with these options is therefore stored with an empty `from`, so that
-        // the old relay ends it without sending anything. Only a current relay sets `is_extended`.
-        //
-        // A forced cancellation also empties `from`, so canceled requests are excluded.
-        if request.from.is_empty()
-            && !request.is_canceled
-            && states.iter().any(|state| state.ended_at.is_some() && !state.is_extended)
-        {
-            return Err(Failure::definite(
-                "a relay of an earlier release has ignored the last resend",
-            )
-            .fix("upgrade all relays of the group, and request it again"));
-        }
 
         // `refused` describes the first few events that were not sent, and `left_out` counts the
         // keys that were omitted because they have parked events.

@@ -212,8 +212,6 @@ fn current_progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
     let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
     ResendProgress {
         asked_at: request.asked_at,
-        // This flag tells the `resend` command that the relay has understood `request.extension`,
-        // which older relays ignore.
         is_extended: request.is_extended(),
         waits: None,
         ..known.unwrap_or_default()

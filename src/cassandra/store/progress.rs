@@ -66,9 +66,8 @@ pub struct ResendProgress {
     /// that it has started.
     pub canceled_at: Option<Cursor>,
     pub ended_at: Option<Timestamp>,
-    /// Whether the relay has read the request's extended options, such as `--only`. A relay of an
-    /// older release supports neither those options nor this field, so the `resend` command
-    /// can tell from `false` that its request was not understood.
+    /// Whether the request has extended options, such as `--only`. Only the commands of 0.9.0 read
+    /// this. Without it, they would report such a resend as ignored, and ask for another.
     pub is_extended: bool,
 
     // The remaining fields are used only by a resend that the operator has redirected from the

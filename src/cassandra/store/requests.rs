@@ -45,11 +45,10 @@ pub struct ResendRequest {
     pub extension: ResendExtension,
 }
 
-/// The options of a resend that a relay of an older release does not know.
+/// The further options of a resend.
 ///
-/// Such a relay must not run the resend without these options. So if any is set, they are stored in
-/// a second row, and the request's topics (`from`) move there too. An older relay then finds a
-/// request without topics, and sends nothing.
+/// If any is set, they are stored in a second row, and the request's topics (`from`) move there
+/// too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ResendExtension {
     /// Whether to resend only the selected rows (`--only`). By default, the later rows of their

@@ -13,8 +13,7 @@ use super::plain::PlainFields;
 use crate::primitives::terminal::{escape, escape_lines};
 
 /// Formats the message and the fields of a text line, and then escapes them. [`PlainFields`] leaves
-/// out the empty fields, and the *superseded* ones, such as `again`, which are logged only because
-/// earlier releases had them.
+/// out the empty fields.
 pub(super) struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {
@@ -89,12 +88,12 @@ mod tests {
     }
 
     #[test]
-    fn a_text_line_omits_empty_and_superseded_fields() {
+    fn a_text_line_omits_empty_fields() {
         let file = NamedTempFile::new().unwrap();
         let builder =
             tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap());
         tracing::subscriber::with_default(builder.fmt_fields(EscapedFields).finish(), || {
-            tracing::info!(sink = "tasks", fix = "", events = 1, again = 1, "retrying");
+            tracing::info!(sink = "tasks", fix = "", events = 1, "retrying");
         });
         let line = fs::read_to_string(&file).unwrap();
         assert!(line.ends_with("retrying sink=\"tasks\" events=1\n"), "{line}");

@@ -1,20 +1,15 @@
-//! Removes the fields that would not help a person from text log lines. JSON lines keep them for
-//! saved log searches.
+//! Removes the empty fields from text log lines, where they would only distract a reader.
 
 use std::fmt;
 
 use tracing::field::{Field, Visit};
 
-/// Fields with an internal name or value, which are still logged because earlier releases had them.
-/// Other fields on the same log lines tell an operator what they need.
-const SUPERSEDED_FIELDS: [&str; 6] = ["again", "answer", "held_back", "pace", "unsettled", "was"];
-
-/// Wraps a visitor, and passes it the fields that are neither empty nor superseded.
+/// Wraps a visitor, and passes it the fields that are not empty.
 pub(super) struct PlainFields<V>(pub(super) V);
 
 impl<V: Visit> Visit for PlainFields<V> {
     fn record_str(&mut self, field: &Field, value: &str) {
-        if !value.is_empty() && !SUPERSEDED_FIELDS.contains(&field.name()) {
+        if !value.is_empty() {
             self.0.record_str(field, value);
         }
     }
@@ -22,7 +17,7 @@ impl<V: Visit> Visit for PlainFields<V> {
     // By default, `Visit` forwards values of all other types to this method.
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let is_empty = matches!(format!("{value:?}").as_str(), "" | "[]");
-        if !is_empty && !SUPERSEDED_FIELDS.contains(&field.name()) {
+        if !is_empty {
             self.0.record_debug(field, value);
         }
     }

@@ -213,7 +213,7 @@ impl ShardAnswer {
     }
 }
 
-/// Returns the output of `--json` with every field, for the test of released fields.
+/// Returns the output of `--json` with every field, for the test of the field names.
 #[cfg(test)]
 pub(in crate::cli) fn populated_json() -> Value {
     let shard = ShardAnswer {

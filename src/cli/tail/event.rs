@@ -294,7 +294,7 @@ fn payload_excerpt(payload: Option<&[u8]>) -> String {
     }
 }
 
-/// Returns a line of `--json` with the decoded key and payload, for the test of released fields.
+/// Returns a line of `--json` with the decoded key and payload, for the test of the field names.
 #[cfg(test)]
 pub(in crate::cli) fn populated_json() -> serde_json::Value {
     let event =

@@ -114,8 +114,8 @@ async fn assume_role(
     })
 }
 
-/// Fails if `AWS_PROFILE` names a profile that does not exist, unless the environment has other
-/// credentials.
+/// Fails if `AWS_PROFILE` names a profile that does not exist, unless the environment has access
+/// keys.
 ///
 /// Without any profile file, the SDK would ignore `AWS_PROFILE` and silently log in with the EC2
 /// instance's role.
@@ -123,19 +123,8 @@ fn check_profile(profiles: &ProfileSet) -> Result<(), Failure> {
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     match (variable("AWS_PROFILE"), variable("AWS_ACCESS_KEY_ID")) {
         (Some(name), None) if profiles.get_profile(&name).is_none() => {
-            // The credential chain tries a web identity token, as EKS provides, before the
-            // instance's role, so there is no risk of falling back to that role. Such a setup gets
-            // only a warning, because it works with releases before 0.3.0 and must survive an
-            // upgrade.
-            if variable("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
-                tracing::warn!(
-                    profile = name,
-                    "the profile in `AWS_PROFILE` does not exist; trying the web identity"
-                );
-                return Ok(());
-            }
-            Err(Failure::fixable(format!("AWS profile `{name}` does not exist"))
-                .fix("correct `AWS_PROFILE`, or set `AWS_CONFIG_FILE` to the file that defines it"))
+            let fix = "correct or unset `AWS_PROFILE`, or set `AWS_CONFIG_FILE` to the file that defines it";
+            Err(Failure::fixable(format!("AWS profile `{name}` does not exist")).fix(fix))
         }
         _ => Ok(()),
     }

@@ -37,8 +37,6 @@ pub struct Pipeline {
     pub(super) metrics: Arc<Metrics>,
     /// Records recent events and notices for the web UI.
     pub(super) journal: Journal,
-    /// The event IDs from `run --skip`. These events are discarded if they are undeliverable.
-    pub(super) skip_event_ids: Vec<String>,
     /// A separate memory budget for held events. An event shares its read buffer with many others,
     /// so a held one is copied out while this budget has room, and the buffer can then be
     /// freed.
@@ -70,7 +68,6 @@ impl Pipeline {
         dispatch: Dispatch,
         metrics: Arc<Metrics>,
         journal: Journal,
-        skip_event_ids: Vec<String>,
     ) -> Self {
         let limits = Limits {
             window_events: config.source.limits().window_events,
@@ -96,7 +93,6 @@ impl Pipeline {
             limits,
             metrics,
             journal,
-            skip_event_ids,
         }
     }
 

@@ -155,11 +155,11 @@ impl StatusView<'_> {
         let queues = self.parker.queues();
         let unsettled = self.parker.unsettled_count(self.cx);
         let confirmed = self.cx.acks.confirmable_position();
-        // The field `unsettled` repeats `events`, because earlier releases logged that name.
-        debug!(events = unsettled, unsettled, %confirmed, "tick");
+        debug!(events = unsettled, %confirmed, "tick");
 
-        let describe_gap = |gap: &Failure| {
-            PublicationGap::new(gap.to_string(), gap.known_fix().map(str::to_owned))
+        let describe_gap = |gap: &Failure| PublicationGap {
+            reason: gap.to_string(),
+            fix: gap.known_fix().map(str::to_owned),
         };
         let sink_name = |index| pipeline.dispatch.sink_name(index).unwrap_or_default();
         let is_reachable = |index| {
@@ -181,7 +181,7 @@ impl StatusView<'_> {
             paused: pipeline.dispatch.sinks().filter_map(|sink| self.pause_status(sink)).collect(),
             parked: queues.report(sink_name, is_reachable, self.cx.now.instant),
             wal_budget: pipeline.pressure.status,
-            halted_events: queues.halted_events(),
+            has_halted_events: queues.halts_for_operator(),
             publication_gap: self.health.coverage_gap.as_ref().map(describe_gap),
             state_error: self.health.state_error.as_ref().map(|failure| StateError {
                 reason: failure.to_string(),

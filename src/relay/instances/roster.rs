@@ -32,8 +32,8 @@ pub struct InstanceEntry {
     /// entries again in each epoch.
     pub epoch: i64,
     /// When the instance last showed that it is alive, by the database's clock. It is `None` for
-    /// the active instance, which shows that by holding the stream, and in version 0.8.0. Such an
-    /// entry expires only with its epoch.
+    /// the active instance, which shows that by holding the stream. Such an entry expires only
+    /// with its epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renewed_at: Option<Timestamp>,
     /// The name for operators, such as `pid 7 on web-1`.
@@ -45,13 +45,10 @@ pub struct InstanceEntry {
     pub is_active: bool,
     /// See [`Config::digest`](crate::config::Config::digest).
     pub config_digest: String,
-    /// Whether the instance reports no fault. Only version 0.8.0 reads this, and tests its own
-    /// sinks while it is false.
-    pub has_passed: bool,
     /// The digests that identify the faults of the latest sink test, or `None` while the instance
     /// runs no tests.
     pub faults: Option<Vec<String>>,
-    /// The same faults, with what each concerns. Version 0.8.0 does not write this.
+    /// The same faults, with what each concerns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fault_ids: Vec<FaultId>,
     /// Whether the instance's fitness is [`Fitness::Worse`](super::Fitness::Worse).

@@ -2,8 +2,8 @@
 //! snapshot on each tick, and the driver copies it into the published [`RelayStatus`].
 
 use super::state::{
-    BudgetStatus, Clause, HaltedEvent, OldestUnsettledEvent, ParkedStatus, PublicationGap,
-    RelayStatus, SinkStatus, State, StateError,
+    BudgetStatus, Clause, OldestUnsettledEvent, ParkedStatus, PublicationGap, RelayStatus,
+    SinkStatus, State, StateError,
 };
 use crate::outbox::Position;
 use crate::relay::pause::PausedSink;
@@ -38,8 +38,8 @@ pub struct SessionSnapshot {
     /// The limit on the slot's lag above which waiting events are parked to free the WAL, and
     /// whether that is happening. It is `None` if there is no such limit.
     pub wal_budget: Option<BudgetStatus>,
-    /// The oldest undeliverable events that halt the relay.
-    pub halted_events: Vec<HaltedEvent>,
+    /// See [`RelayStatus::has_halted_events`].
+    pub has_halted_events: bool,
     /// What the publication leaves out, if it does not cover every outbox table.
     pub publication_gap: Option<PublicationGap>,
     /// Why the relay's stored state cannot be read or written.
@@ -62,7 +62,7 @@ impl SessionSnapshot {
         status.paused = self.paused;
         status.parked = self.parked;
         status.wal_budget = self.wal_budget;
-        status.halted_events = self.halted_events;
+        status.has_halted_events = self.has_halted_events;
         status.publication_gap = self.publication_gap;
         status.state_error = self.state_error;
     }

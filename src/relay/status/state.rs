@@ -180,8 +180,9 @@ pub struct RelayStatus {
     /// and streams from a slot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_budget: Option<BudgetStatus>,
-    /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
-    pub halted_events: Vec<HaltedEvent>,
+    /// Whether an undeliverable event halts the relay until an operator acts.
+    #[serde(skip)]
+    pub has_halted_events: bool,
     /// What the publication leaves out, if it does not cover every outbox table. During such a
     /// gap, the relay stops confirming WAL that appears to have no events, because the
     /// publication may have left some out.
@@ -349,7 +350,7 @@ impl RelayStatus {
             self.oldest_unacknowledged = None;
             self.blocked_by = None;
             self.parked = ParkedStatus::default();
-            self.halted_events = Vec::new();
+            self.has_halted_events = false;
             self.publication_gap = None;
         }
     }
@@ -493,14 +494,6 @@ pub struct PublicationGap {
     pub reason: String,
     /// The instruction that closes the gap, if one is known.
     pub fix: Option<String>,
-    /// Deprecated alias of `fix`.
-    pub hint: Option<String>,
-}
-
-impl PublicationGap {
-    pub fn new(reason: String, fix: Option<String>) -> Self {
-        Self { reason, hint: fix.clone(), fix }
-    }
 }
 
 /// A lasting failure to read or write the relay's stored state.
@@ -510,14 +503,6 @@ pub struct StateError {
     pub fix: Option<String>,
     /// Whether the source reads no events until the error is resolved.
     pub stops_delivery: bool,
-}
-
-/// An undeliverable event that holds back the confirmed position.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct HaltedEvent {
-    pub id: String,
-    pub destination: String,
-    pub reason: String,
 }
 
 #[cfg(test)]

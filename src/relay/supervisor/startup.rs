@@ -183,14 +183,8 @@ impl<B: Backend> Relay<B> {
             }
         }
 
-        let mut pipeline = Pipeline::new(
-            &self.config,
-            dispatch,
-            Arc::clone(&self.metrics),
-            self.journal.clone(),
-            // These are the IDs of the events to skip if they are undeliverable (`run --skip`).
-            self.skip.clone(),
-        );
+        let mut pipeline =
+            Pipeline::new(&self.config, dispatch, Arc::clone(&self.metrics), self.journal.clone());
         // The core keeps this as the reason why the only sink is unavailable, until the sink
         // reports its own state.
         pipeline.startup_failure = if has_single_sink { startup_failure } else { None };

@@ -51,10 +51,6 @@ const SCRIPTS: &[(&str, &str)] = embed_scripts![
     "wires",
 ];
 
-/// Nothing loads these scripts, but a path that a release has served must not disappear.
-const RETIRED_SCRIPTS: [&str; 5] =
-    ["/chart.js", "/console/repetition.js", "/dom.js", "/page.js", "/problems.js"];
-
 /// Returns the response for a file of the web UI, or `None` if no file has this path.
 pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
     let script = SCRIPTS.iter().find(|(script_path, _)| *script_path == path);
@@ -62,7 +58,6 @@ pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
         (_, Some((_, text))) => (JAVASCRIPT, *text),
         ("/", _) => ("text/html; charset=utf-8", include_str!("page/index.html")),
         ("/page.css", _) => ("text/css; charset=utf-8", include_str!("page/page.css")),
-        _ if RETIRED_SCRIPTS.contains(&path) => (JAVASCRIPT, ""),
         _ => (TEXT, runbooks::text_at(path)?),
     };
     Some(response(StatusCode::OK, content_type, text))

@@ -11,8 +11,7 @@ use crate::relay::status::state::State;
 use crate::service::status::Status;
 
 /// How long a standby waits for the active instance's entry, which is missing for a moment after
-/// either instance has started. An instance of an earlier release never writes an entry, and
-/// accepts no forwarded requests.
+/// either instance has started.
 const ACTIVE_ENTRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Forwards `request` if another instance is active and the backend supports forwarding, in which
@@ -45,7 +44,7 @@ pub(super) async fn send_to_active_instance(
     if let State::Standby { holder } = status.relay().state {
         let mut message = format!("this relay is in standby: the source is held by {holder}");
         if status.forwarder.is_some() {
-            message += ", which takes no forwarded requests; it may run an earlier release";
+            message += ", which takes no forwarded requests; it may still be starting";
         }
         return Err(Failure::transient(message)
             .fix("send the request to the active relay: `--relay http://HOST:PORT`"));

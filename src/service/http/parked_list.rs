@@ -122,7 +122,7 @@ pub(super) async fn events(query: &str, endpoint: &EndpointState) -> Result<Valu
 /// Otherwise this does nothing, because a refresh also parks the held events. During an outage, an
 /// open web UI would gradually move the backlog from the source into the store.
 async fn store_halted_events(status: &Status, endpoint: &EndpointState) {
-    if status.relay().halted_events.is_empty() {
+    if !status.relay().has_halted_events {
         return;
     }
     {

@@ -165,8 +165,7 @@ impl Attention {
             Some(ProblemKind::Alert) => self.alerts == other.alerts,
             Some(kind) => !kind.belongs_to_instance(),
         };
-        // The report of an earlier release has no subjects.
-        let is_same_subject = other.subject.is_none() || self.subject == other.subject;
+        let is_same_subject = self.subject == other.subject;
         is_comparable && self.kind == other.kind && is_same_subject && self.origin == other.origin
     }
 
@@ -371,13 +370,7 @@ impl AttentionList {
     }
 
     fn add_monitor_warnings(&mut self, monitor: &SlotReport) {
-        // The status of an older relay has the warnings only as text, which includes their fixes.
-        let dangers = if monitor.dangers.is_empty() {
-            monitor.warnings.iter().map(|text| ReportedFailure::new(text, /* fix */ None)).collect()
-        } else {
-            monitor.dangers.clone()
-        };
-        for danger in dangers {
+        for danger in monitor.dangers.clone() {
             self.add_or_merge(Attention::warning(Section::Warnings, danger.error.clone(), danger));
         }
     }

@@ -25,7 +25,6 @@ pub(super) fn redact_inputs(status: &mut StatusSnapshot) {
     status.is_redacted = true;
     redact_relay(&mut status.relay, status.monitor.lag.failure.as_deref());
     redact_monitor(&mut status.monitor);
-    hide_fix(status.hint.as_mut());
     status.alerts.iter_mut().for_each(redact_alert);
     if let Some(active) = &mut status.active {
         redact_active(active);
@@ -52,7 +51,6 @@ pub(super) fn redact_alert(alert: &mut AlertStatus) {
 fn redact_relay(relay: &mut RelayStatus, monitor_failure: Option<&str>) {
     redact_state(&mut relay.state, monitor_failure);
     relay.state_causes.clear();
-    relay.halted_events.clear();
     relay.sinks.iter_mut().for_each(redact_sink);
     redact_parked(&mut relay.parked);
     hide_error(relay.last_error.as_mut().map(|it| &mut it.reason));
@@ -221,14 +219,13 @@ mod tests {
             }],
         });
         let status = json!({
-            "state": state, "reason": text, "fix": text, "hint": text,
+            "state": state, "reason": text, "fix": text,
             "blocked_by": {"event": text, "destination": text, "reason": text, "failed_event": text},
             "sinks": [{
                 "name": "out", "blocked": blocked, "open_breakers": blocked, "throttled": text,
                 "changed_topics": [text], "recreated_topics": [text],
             }],
             "parked": parked,
-            "halted_events": [{"id": text, "destination": text, "reason": text}],
             "state_error": {"reason": text, "fix": text, "stops_delivery": true},
             "stale_schemas": {"subjects": 1, "subject": text, "reason": text, "fix": text},
             "last_error": {"at": "2026-01-02T03:04:05Z", "reason": text},

@@ -104,8 +104,6 @@ impl Replacer<'_> {
             sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
             culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
             unexplained = ?diagnosis.unexplained,
-            // Deprecated names of `why` and `unexplained`.
-            cause = %why.log_name(), doubt = ?diagnosis.unexplained,
             fatal = fatal.as_ref().map(|(_, reason)| reason.as_str()),
             "replacing the producer"
         );

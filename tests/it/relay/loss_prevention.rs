@@ -9,7 +9,7 @@
 //! - `inheritance` tests tables that inherit from an outbox table.
 //! - `parked_rows` tests that retention keeps the row of an event that was too large to be parked
 //!   with its payload.
-//! - `routes` tests that a route written for an earlier release still matches the same events.
+//! - `routes` tests that a route can match a boolean by PostgreSQL's text form.
 //! - `status_column` tests polling by a status column.
 //! - `tenants` tests polling of one table per tenant, where a name pattern selects the tables.
 //!

@@ -211,8 +211,7 @@ impl<'h> World<'h> {
         let mut dispatch = Dispatch::new(max_rate, journal.clone(), seed);
         let sink_metrics = metrics.sink("rabbitmq").unwrap().clone();
         dispatch.add_sink("rabbitmq".to_owned(), sink, mailbox, sink_metrics, self.now.instant);
-        let skip_event_ids = Vec::new();
-        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, skip_event_ids);
+        let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal);
 
         let mut process = Process { outdated_resume_point, ..Process::default() };
         let settings = self.settings;

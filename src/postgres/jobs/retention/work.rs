@@ -301,13 +301,7 @@ impl Cleaning {
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
         };
 
-        // The result is also logged under its older field name, `answer`, for compatibility.
-        debug!(
-            partition = partition,
-            result = answer,
-            answer,
-            "tried to drop an expired partition"
-        );
+        debug!(partition = partition, result = answer, "tried to drop an expired partition");
         match answer.as_deref() {
             Some("dropped") => self.report.partitions.push(partition),
             // A row that must be kept has arrived since the sweep.

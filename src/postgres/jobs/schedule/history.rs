@@ -6,8 +6,8 @@
 //!
 //! A column is recognized by its number (`attnum`), which a rename keeps. All shards share the
 //! history. It is JSON in the column `polled` of `pgoutbox.relay`, in the row
-//! `<set>/<table>/schedule/state`, which earlier releases ignore. `<set>` is the name of the set of
-//! shards, or else of the slot. Only `init` and the mover write it.
+//! `<set>/<table>/schedule/state`. `<set>` is the name of the set of shards, or else of the slot.
+//! Only `init` and the mover write it.
 
 use std::collections::BTreeMap;
 
@@ -32,9 +32,6 @@ pub(super) struct ScheduleHistory {
     /// The server's identifier and the table's OID. A restore changes them, and renumbers the
     /// columns. It is empty before the first observation.
     identity: String,
-    /// The table's `relfilenode`, which a rewrite changes. Only earlier releases read it, after a
-    /// downgrade.
-    file: i64,
     /// The existing columns, under their current and former names.
     columns: BTreeMap<String, RecordedColumn>,
     /// The server's time when the relay noticed that each name had lost its column, in
@@ -56,7 +53,6 @@ impl ScheduleHistory {
     fn observe(&self, current: &Observation) -> Self {
         let mut next = Self {
             identity: current.identity.clone(),
-            file: current.file,
             columns: BTreeMap::new(),
             losses: self.losses.clone(),
         };

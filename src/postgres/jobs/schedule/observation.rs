@@ -15,8 +15,6 @@ use serde::Deserialize;
 pub(super) struct Observation {
     /// The server's identifier and the table's OID.
     pub(super) identity: String,
-    /// The table's `relfilenode`.
-    pub(super) file: i64,
     pub(super) now_micros: i64,
     pub(super) columns: Vec<ObservedColumn>,
     /// Whether `pgoutbox.relay` can hold the table's column history, and the connected role may

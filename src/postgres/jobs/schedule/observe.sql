@@ -1,9 +1,9 @@
 -- One row, if the schedule table exists: its columns. No privilege is needed, and no table is locked.
 WITH schedule AS (
-    SELECT oid, relfilenode, relnamespace FROM pg_class
+    SELECT oid, relnamespace FROM pg_class
     WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name
 )
-SELECT concat(system_identifier, '/', schedule.oid) AS identity, relfilenode::bigint AS file,
+SELECT concat(system_identifier, '/', schedule.oid) AS identity,
        (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now_micros,
        (SELECT json_agg(json_build_object(
                    'name', attname, 'number', attnum, 'is_own', attname IN ('deliver_at', $own_columns$),

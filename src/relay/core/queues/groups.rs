@@ -363,8 +363,7 @@ impl FailureGroups {
             .filter(|(_, group)| !group.cause.is_schema_wait() && !group.cause.is_pause());
         for (_, group) in reportable.take(MAX_LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
-            // `was` repeats `failure`, because a log field of an earlier release must remain.
-            info!(destination, %failure, was = %failure, "delivery failure resolved");
+            info!(destination, %failure, "delivery failure resolved");
         }
         self.by_cause.retain(|_, id| self.all.contains_key(id));
         self.rejections.retain(|_, streak| self.all.contains_key(&streak.group));

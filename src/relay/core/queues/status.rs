@@ -14,12 +14,12 @@ use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::parked::{ParkedState, grouping_code, may_skip, outlasts_outage};
 use crate::relay::status::state::{
-    BlockedDestination, Clause, HaltedEvent, ObstacleStatus, ParkedStatus, ReportedFailure,
-    join_fixes, show_or_skip_fix,
+    BlockedDestination, Clause, ObstacleStatus, ParkedStatus, ReportedFailure, join_fixes,
+    show_or_skip_fix,
 };
 use crate::routing::{Destination, SinkIndex};
 
-/// The most entries in each of the status's lists of groups, destinations and events.
+/// The most entries in each of the status's lists of groups and destinations.
 const MAX_LISTED: usize = 100;
 /// The most halted events that the relay's state names.
 const MAX_NAMED_EVENTS: usize = 3;
@@ -225,20 +225,6 @@ impl Queues {
             }
         }
         halting
-    }
-
-    /// Lists the halting events that need an operator, because their failure is not transient.
-    pub fn halted_events(&self) -> Vec<HaltedEvent> {
-        self.halting_events()
-            .into_iter()
-            .filter(|event| event.failure.class() != FailureClass::Transient)
-            .take(MAX_LISTED)
-            .map(|event| HaltedEvent {
-                id: event.id.to_owned(),
-                destination: event.destination.to_owned(),
-                reason: event.failure.to_string(),
-            })
-            .collect()
     }
 
     pub fn has_halting_events(&self) -> bool {

@@ -57,18 +57,6 @@ fn an_outage_does_not_hide_why_an_event_was_parked() {
 }
 
 #[test]
-fn a_command_derives_the_list_for_an_older_relay() {
-    let mut status = streaming();
-    add_obstacle(&mut status, "orders", "too large", "raise the limit");
-    let mut document = serde_json::to_value(status.diagnosed()).unwrap();
-    document.as_object_mut().unwrap().remove("attention");
-
-    let older: StatusSnapshot = serde_json::from_value(document).unwrap();
-    let attention = list_attention(&older);
-    assert!(attention[0].cause.contains("too large"), "{attention:?}");
-}
-
-#[test]
 fn a_missing_binding_is_one_entry_for_each_exchange() {
     let mut status = streaming();
     // The older exchange has more routing keys than the list has room for obstacles.

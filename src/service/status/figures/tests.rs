@@ -579,7 +579,7 @@ fn faults_of_the_slot_walsender_and_publication_are_reported() {
     slot.walsender =
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
     // A publication gap means that the publication omits needed changes. It has a reason and a fix.
-    let gap = PublicationGap::new("no table".to_owned(), Some("ALTER …".to_owned()));
+    let gap = PublicationGap { reason: "no table".to_owned(), fix: Some("ALTER …".to_owned()) };
     let readings =
         readings_of(RelayStatus { publication_gap: Some(gap), ..streaming_relay() }, slot);
 
@@ -649,7 +649,7 @@ fn every_metric_has_a_specific_explanation() {
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
     let relay = RelayStatus {
         state: State::Halted { reason: "no grant".to_owned(), fix: None },
-        publication_gap: Some(PublicationGap::new("no table".to_owned(), /* fix */ None)),
+        publication_gap: Some(PublicationGap { reason: "no table".to_owned(), fix: None }),
         window_full: true,
         parked: ParkedStatus { dead: 1, ..ParkedStatus::default() },
         sinks: vec![SinkStatus {

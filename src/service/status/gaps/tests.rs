@@ -113,8 +113,7 @@ fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
         assert!(!is_caught_up_after(status, |it| {
             let fix = None;
             // The publication omits changes that the relay needs.
-            it.relay.publication_gap =
-                Some(PublicationGap::new(/* reason */ String::new(), fix));
+            it.relay.publication_gap = Some(PublicationGap { reason: String::new(), fix });
         }));
     }
     assert!(!is_caught_up_after(&polling, |it| it.monitor.unsent_events = Some(1)));

@@ -67,10 +67,10 @@ fn an_instance_that_cannot_start_does_not_claim_that_delivery_has_stopped() {
 
 #[test]
 fn a_standby_without_a_report_says_that_the_parked_events_are_unknown() {
-    // The standby has no `ActiveStatus`, as when the active instance runs an earlier release.
+    // The standby has no `ActiveStatus`, as when the active instance is starting.
     let text = text_of(&standby().diagnosed());
     assert!(text.contains("the parked events are unknown"), "{text}");
-    assert!(text.contains("an earlier release"), "{text}");
+    assert!(text.contains("it is starting"), "{text}");
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn active_line(status: &StatusSnapshot) -> StatusLine {
             let reason = if status.relay.consumer_group.is_some() {
                 "Cassandra relays do not report to each other"
             } else {
-                "it does not report, as when it runs an earlier release or is starting"
+                "it does not report, as when it is starting"
             };
             format!(
                 "unknown, because {reason}; the parked events are unknown too, but `{PARKED_LIST}` shows them"

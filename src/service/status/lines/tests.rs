@@ -14,7 +14,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::status::state::{
     BlockedDestination, Clause, LastError, ObstacleStatus, OldestUnsettledEvent, ParkedStatus,
-    RelayStatus, ReportedFailure, SinkStatus, State,
+    RelayStatus, ReportedFailure, ReportedOrigin, SinkStatus, State,
 };
 use crate::report::lag::LagReport;
 use crate::service::status::{AlertStatus, Explanation};
@@ -34,7 +34,6 @@ fn status_of(relay: &RelayStatus, monitor: &SlotReport) -> StatusSnapshot {
         overdue_rows: 0,
         name: "orders".to_owned(),
         version: "0.1.0".to_owned(),
-        hint: None,
         relay: relay.clone(),
         uptime_seconds: 11_520.0,
         events_received: 1_234_600,
@@ -189,7 +188,8 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     monitor.lag.failure = Some("cannot connect".to_owned());
     // `missing` lists the values that the monitor cannot measure.
     monitor.missing = vec!["`safe_wal_size`: cannot be read".to_owned()];
-    monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
+    let danger = "the slot is about to be lost".to_owned();
+    monitor.add_warning(ReportedOrigin::Other, danger, "raise it".to_owned());
 
     // Two alerts fire. Both are on the metric `halted` and have a `condition`, which says that the
     // metric is still past its threshold. They are therefore listed under the halt.
@@ -235,7 +235,7 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     slot        orders: active (pid 4711), wal_status unreserved (the next checkpoint may remove its WAL), enabled for failover
     WAL         24MiB retained, -1KiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
     walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting for new WAL
-    monitor     the slot is about to be lost: raise it
+    monitor     the slot is about to be lost; fix: raise it
                 `safe_wal_size`: cannot be read
     sinks       events: connected, delivered 1234567
     alerts      critical PgoutboxHalted, warning PgoutboxBacklog

@@ -65,6 +65,15 @@ async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: 
     assert_eq!(database.parked_numbers("skipped").await, [1]);
 }
 
+#[test]
+fn parked_says_how_a_relay_without_a_slot_gets_past_an_event() {
+    let source = json!({"postgres": {"url": "postgres://relay@127.0.0.1/unused"}});
+    let settings = Settings::from(json!({"source": source, "http": {"listen": "off"}}));
+    let output = Relay::subcommand(&settings, "parked", &["list"]);
+    assert!(!output.status.success(), "{output:?}");
+    assert!(stderr(&output).contains("restart the relay"), "{output:?}");
+}
+
 async fn parked_names_the_database_that_it_reads_instead_of_a_given_one(server: Server) {
     let (database, settings) = initialized_outbox(server, "table").await;
     let routes = json!([{"sink": "out", "match": {"aggregate_type": "order"}}]);

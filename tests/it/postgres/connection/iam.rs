@@ -201,7 +201,6 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
     // ID, and the session name that STS must receive, which is `None` if STS is not called.
     for (variables, key, session_name) in [
         (Vec::new(), "WEB", Some("pgoutbox")),
-        (vec![("AWS_PROFILE", "missing")], "WEB", Some("pgoutbox")),
         (profile_env("default"), "WEB", Some("pgoutbox")),
         (profile_env("web"), "WEB", Some("pgoutbox")),
         (profile_env("role"), "ASSUMED", Some("pgoutbox")),
@@ -217,6 +216,10 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
         });
         assert_eq!(sent, session_name, "{variables:?}");
     }
+
+    // A mistyped profile must not log in with the web identity instead.
+    let mistyped = [web[0], web[1], ("AWS_PROFILE", "shop")];
+    fixture.assert_check_fails(json!({}), &mistyped, "profile `shop` does not exist").await;
 
     let [(token_file_variable, _), role] = web;
     let missing = [(token_file_variable, "/no/such"), role];

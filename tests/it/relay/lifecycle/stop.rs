@@ -95,8 +95,7 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     let took = begin.elapsed();
     assert!(took >= Duration::from_secs(2), "stopped after {took:?}, within the grace period");
     let log = relay.whole_log();
-    // The log field `again` counts the events that will be redelivered.
-    assert!(log.contains("\"again\":3"), "{log}");
+    assert!(log.contains("\"redeliveries\":3"), "{log}");
 
     // Resume the broker only for as long as the next relay needs to start.
     kafka.signal(broker, "CONT");

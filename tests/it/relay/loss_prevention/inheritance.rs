@@ -48,8 +48,8 @@ async fn rows_of_an_unpublished_child_stay_until_they_are_backfilled(server: Ser
     insert(sql, "outbox", "root").await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
     assert!(status["reason"].as_str().unwrap().contains("public.child"), "{status}");
-    // The status repeats the fix in its description of the gap, under the older name `hint`.
-    assert_eq!(status["publication_gap"]["hint"], status["fix"]);
+    // The status repeats the fix in its description of the gap.
+    assert_eq!(status["publication_gap"]["fix"], status["fix"]);
 
     // Retention keeps the child's row, and the relay delivers it once the fix has published the
     // child.

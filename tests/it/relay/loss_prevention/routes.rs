@@ -1,12 +1,12 @@
-//! Tests that a route written for an earlier release still matches the same events.
+//! Tests that a route can match a boolean by PostgreSQL's text form.
 
 use super::*;
 use crate::support::Server;
 
-on_postgres!(a_boolean_matches_its_deprecated_spelling);
+on_postgres!(a_boolean_matches_its_short_spelling);
 
 /// The condition uses PostgreSQL's text form `"t"` instead of `true`.
-async fn a_boolean_matches_its_deprecated_spelling(server: Server) {
+async fn a_boolean_matches_its_short_spelling(server: Server) {
     let database = Database::create(server, "boolean").await;
     database
         .sql()

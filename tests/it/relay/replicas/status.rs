@@ -135,7 +135,7 @@ async fn without_a_report_a_standby_does_not_claim_that_nothing_is_parked() {
     fixture.park_invoices(1).await;
     assert!(first.relay.terminate().await.success());
 
-    // Imitate an active instance of an earlier release. It holds the lease, but writes no entry, so
+    // Imitate an active instance that is starting. It holds the lease, but has no entry yet, so
     // the standby gets no report of its parked events.
     let take_lease = "
         UPDATE pgoutbox.relay SET held_by = 'pid 7 on web-1', held_until = now() + interval '1 hour'
@@ -155,7 +155,7 @@ async fn without_a_report_a_standby_does_not_claim_that_nothing_is_parked() {
     let (code, body) = standby.post_parked(&json!({"retry": {"all": true}})).await.unwrap();
     assert_eq!(code, 503, "{body}");
     assert_contains(&body, "the source is held by pid 7 on web-1");
-    assert_contains(&body, "it may run an earlier release");
+    assert_contains(&body, "it may still be starting");
 }
 
 async fn wait_until_active_and_alone(instance: &mut Instance) {

@@ -207,14 +207,12 @@ impl Reader {
         // A non-transactional message arrives even if its transaction is rolled back, and no commit
         // could confirm it.
         self.metrics.changes_ignored.with_label_values(&["message"]).inc();
-        // `held_back` counts the warnings that the rate limit has suppressed. It is logged under
-        // two names, because earlier releases had the field `held_back`.
-        if let Some(held_back) = self.warn_limit(NO_RELATION, "message").admit(Instant::now()) {
+        // `suppressed` counts the warnings that the rate limit has left out.
+        if let Some(suppressed) = self.warn_limit(NO_RELATION, "message").admit(Instant::now()) {
             let prefix = &event.shape.table;
             warn!(
                 prefix,
-                held_back,
-                suppressed = held_back,
+                suppressed,
                 "ignoring a non-transactional logical message; write events with \
                  `pg_logical_emit_message(true, …)`"
             );
@@ -373,9 +371,8 @@ impl Reader {
         if policy == OnOperation::Ignore && !is_first_update {
             return;
         }
-        // `held_back` is logged under two names, as in `on_logical_message`.
-        if let Some(held_back) = self.warn_limit(relation_id, operation).admit(Instant::now()) {
-            warn!(%table, operation, held_back, suppressed = held_back, "only inserts are events; this change is ignored");
+        if let Some(suppressed) = self.warn_limit(relation_id, operation).admit(Instant::now()) {
+            warn!(%table, operation, suppressed, "only inserts are events; this change is ignored");
         }
     }
 

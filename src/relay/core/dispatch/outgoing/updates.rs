@@ -430,15 +430,7 @@ impl SinkDispatcher {
 
         self.metrics.retries.inc_by(requeued);
         if requeued > 0 {
-            // `again` repeats `events` under the name that earlier releases logged, so that saved
-            // log searches keep working.
-            info!(
-                sink = self.name,
-                events = requeued,
-                again = requeued,
-                ?pace,
-                "retrying unacknowledged events"
-            );
+            info!(sink = self.name, events = requeued, "retrying unacknowledged events");
         }
     }
 

@@ -81,7 +81,8 @@ fn warnings_that_are_not_problems_are_shown() {
     }];
     monitor.seconds_to_full_disk = Some(200.0);
     monitor.walsender.as_mut().unwrap().busy_seconds = Some(30.0);
-    monitor.warnings = vec!["WAL is unlimited; fix: set a limit".to_owned()];
+    let danger = "WAL is unlimited".to_owned();
+    monitor.add_warning(ReportedOrigin::Other, danger, "set a limit".to_owned());
     monitor.lag.failure = Some("too many connections".to_owned());
 
     assert_once(
