@@ -1,5 +1,5 @@
-//! Tests that no conditional JSON field disappears after a release. Such a field appears only in a
-//! state that the integration tests of `tests/surface/json.txt` do not produce.
+//! Tests that the conditional JSON fields match `tests/surface/json-conditional.txt`. Such a field
+//! appears only in a state that the integration tests of `tests/surface/json.txt` do not produce.
 //!
 //! The test serializes a fully populated value of each response that has one. A sample has to set
 //! only what would otherwise be left out: optional objects, the items of lists, and the fields with

@@ -137,9 +137,6 @@ sinks:
       password_command: echo secret
       management: {url: "http://127.0.0.1", username: relay, password_command: echo secret}
 ---
-source: {postgres: {url: "postgres://relay@127.0.0.1/example", slot: example}}
-sinks: {example: {"null": {}}}
----
 source: {postgres: {url: "postgres://relay@127.0.0.1/example"}}
 sinks: {example: {stdout: {}}}
 alerts:

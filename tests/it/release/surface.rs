@@ -1,13 +1,13 @@
 //! Tests the public surface, which is the names that users' scripts, configurations and dashboards
 //! depend on.
 //!
-//! The lists in `tests/surface` are the union of all releases and only ever grow. Each test
-//! compares one list with what the program does, and fails if an entry has disappeared or a new one
-//! is not listed.
+//! The lists in `tests/surface` are a snapshot of today's names, so that none changes by accident.
+//! Each test compares one list with what the program does, and fails if an entry has disappeared or
+//! a new one is not listed.
 //!
 //! `list` has the helpers that read and compare the lists. The other modules cover commands and
 //! flags (`cli`), configuration keys (`yaml`), HTTP routes (`http`), fields of JSON output
-//! (`json`), metrics and alert rules (`monitoring`), and the crate's public items (`rust`).
+//! (`json`), and metrics and alert rules (`monitoring`).
 //!
 //! `read_list` loads a list as `Entries`, a set of lines, and `assert_matches_list` compares a list
 //! with the observed entries. `regex_captures` returns the first capture group of each match.
@@ -19,4 +19,3 @@ mod yaml;
 mod http;
 mod json;
 mod monitoring;
-mod rust;

@@ -1,6 +1,5 @@
-//! Tests that the commands, flags and environment variables match `tests/surface/cli.txt`, so that
-//! none disappears after a release. An entry is a command, optionally followed by a flag or by
-//! `$VARIABLE`.
+//! Tests that the commands, flags and environment variables match `tests/surface/cli.txt`.
+//! An entry is a command, optionally followed by a flag or by `$VARIABLE`.
 
 use std::process::{Command, Output};
 
@@ -10,8 +9,8 @@ use crate::support::commands_in_help;
 #[test]
 fn commands_and_flags_match_the_list() {
     let mut observed = entries_in_help("pgoutbox");
-    // A deprecated alias may be hidden from the help, but the parser must accept it, with or
-    // without a value.
+    // An alias or a hidden option has no line of its own in the help, but the parser must accept
+    // it, with or without a value.
     let missing_from_help = &read_list("cli.txt") - &observed;
     for entry in missing_from_help {
         let is_variable = entry.contains('$');

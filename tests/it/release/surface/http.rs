@@ -1,5 +1,5 @@
-//! Tests that the routes of the HTTP endpoint match `tests/surface/http.txt`, so that none
-//! disappears after a release. A route is a method and a path, such as `GET /status`.
+//! Tests that the routes of the HTTP endpoint match `tests/surface/http.txt`.
+//! A route is a method and a path, such as `GET /status`.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

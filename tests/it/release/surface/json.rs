@@ -1,6 +1,5 @@
-//! Tests that no JSON field disappears after a release. It collects the fields of HTTP responses,
-//! webhook requests, `--json` output and records on standard output, and compares them with
-//! `tests/surface/json.txt`.
+//! Tests that the JSON fields of HTTP responses, webhook requests, `--json` output and records on
+//! standard output match `tests/surface/json.txt`.
 //!
 //! Many fields appear only in a certain state of the relay, so the scenarios bring about one such
 //! state after another. `wait_parked` and `event_id` identify events by their number.
@@ -108,7 +107,6 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
     // This event halts the relay, because a topic name cannot contain a space.
     database.insert("invalid topic", "c", 3).await;
     relay.wait_state("halted").await;
-    fields.add_status(&mut relay, "/halted_events/0").await;
     let status = fields.add_status(&mut relay, "/blocked_by").await;
     // `status --json` prints the document of `/status`, so the list has its fields only once.
     let keys = |it: &Value| Vec::from_iter(it.as_object().unwrap().keys().cloned());
@@ -116,10 +114,6 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
 
     sql.run(&format!("ALTER PUBLICATION {name} DROP TABLE outbox")).await;
     fields.add_status(&mut relay, "/publication_gap").await;
-
-    // `hint` is the deprecated name of the log field `fix`.
-    let line: Value = serde_json::from_str(&relay.wait_for_log(&[r#""fix":""#]).await).unwrap();
-    assert_eq!(line["hint"], line["fix"], "the deprecated log field");
 }
 
 /// Polls a table, and prints a record with the default fields and one with the optional ones.

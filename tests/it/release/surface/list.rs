@@ -25,8 +25,8 @@ pub(super) fn assert_matches_list(file: &str, observed: &Entries) {
     let listed = read_list(file);
     let mut problems = String::new();
     for (advice, entries) in [
-        ("Gone. Restore these, as deprecated aliases if necessary", &listed - observed),
-        ("New. Add these lines; once released, they must stay", observed - &listed),
+        ("Gone. Restore these, or remove the lines and add an upgrade step", &listed - observed),
+        ("New. Add these lines", observed - &listed),
     ] {
         if !entries.is_empty() {
             let lines = Vec::from_iter(entries).join("\n");

@@ -1,5 +1,5 @@
 //! Tests that the metrics, their types and labels, and the alert rules match the lists in
-//! `tests/surface`, so that none disappears after a release.
+//! `tests/surface`.
 
 use pgoutbox::internals::metrics::{Family, families, metrics_at_start};
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! Tests that the configuration keys match `tests/surface/yaml.txt`, so that none disappears after
-//! a release. The program rejects an unknown key, so a file that loads proves that its keys exist.
+//! Tests that the configuration keys match `tests/surface/yaml.txt`.
+//! The program rejects an unknown key, so a file that loads proves that its keys exist.
 //!
 //! `yaml.txt` lists the path of each key. `every-key.yaml` holds several configurations that
 //! together use all of those keys.
