@@ -9,14 +9,12 @@
 //! - [`identity`] looks up the credentials with AWS's SDK.
 //! - [`connector`] is the SDK's HTTP client.
 //! - [`session_name`] supplies the name of an STS role session.
-//! - [`container`] fetches the credentials of an ECS or EKS container without the SDK.
 //! - [`endpoint`] reads which endpoint the environment selects for SQS or SNS.
 
 mod connector;
 mod sdk_error;
 mod session_name;
 mod identity;
-mod container;
 mod signature;
 mod signer;
 mod cache;
@@ -31,7 +29,6 @@ use super::http_client::encode_url_component;
 use crate::config::{AwsIam, Secret};
 use crate::primitives::failure::Failure;
 pub use cache::CredentialCache;
-use container::ContainerEndpoint;
 pub use endpoint::{ConfiguredUrl, EndpointSettings};
 use identity::Identity;
 use signature::TOKEN_LIFETIME;
@@ -40,7 +37,7 @@ pub use signer::Signer;
 /// Returns a token for the MSK cluster of these `brokers`, and the time when it expires.
 pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, SystemTime), Failure> {
     let region = brokers.iter().find_map(|broker| region_of(broker));
-    sign_msk_token(&find_identity(iam, region).await?, SystemTime::now())
+    sign_msk_token(&Identity::find(iam, region).await?, SystemTime::now())
 }
 
 /// Returns one token for each host and port in `servers`, in their order. A token serves as
@@ -51,24 +48,9 @@ pub async fn rds_tokens(
     user: &str,
 ) -> Result<Vec<Secret>, Failure> {
     let region = servers.iter().find_map(|(host, _)| region_of(host));
-    let identity = find_identity(iam, region).await?;
+    let identity = Identity::find(iam, region).await?;
     let now = SystemTime::now();
     servers.iter().map(|(host, port)| sign_rds_token(&identity, host, *port, user, now)).collect()
-}
-
-/// Looks up the credentials and the region to sign with. `region` is the one in the server's host
-/// name, if any.
-async fn find_identity(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
-    match Identity::find(iam, region).await {
-        Err(failure) if failure.error_code() == Some(sdk_error::INVALID_TOKEN) => {
-            // In ECS and EKS, credentials come from a local endpoint that may require an
-            // authorization token. AWS's SDK rejects such a token if it ends with a
-            // newline, so query the endpoint directly, with the token trimmed.
-            let container = ContainerEndpoint::from_env(iam, region).ok_or(failure)?;
-            Box::pin(container.fetch_identity()).await
-        }
-        found => found,
-    }
 }
 
 /// Returns an MSK token and the time when it expires.

@@ -20,16 +20,7 @@ const CRATE_OWNERS: [(&str, &[&str]); 19] = [
     ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
-    (
-        "reqwest",
-        &[
-            "net/http_client",
-            "net/aws/connector",
-            "net/aws/container",
-            "sink/http",
-            "sink/amazon/transport",
-        ],
-    ),
+    ("reqwest", &["net/http_client", "net/aws/connector", "sink/http", "sink/amazon/transport"]),
     ("aws_config", &["net/aws"]),
     ("aws_credential_types", &["net/aws"]),
     ("aws_runtime", &["net/aws"]),

@@ -19,7 +19,6 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::find_identity;
 use super::identity::{Identity, expired_failure};
 use super::signer::Signer;
 use crate::config::AwsIam;
@@ -58,7 +57,7 @@ impl CredentialCache {
             let iam = iam.clone();
             // Only an MSK or RDS token takes a region from its server's host name.
             let host_region = None;
-            async move { Box::pin(find_identity(&iam, host_region)).await }.boxed()
+            async move { Box::pin(Identity::find(&iam, host_region)).await }.boxed()
         })
     }
 

@@ -18,9 +18,6 @@ use crate::primitives::failure::Failure;
 /// In an error about `credential_process`, the program's output follows one of these markers.
 const PROCESS_OUTPUT_MARKERS: [&str; 2] = [". Stderr:", ", could not parse response"];
 
-/// The failure code for a container authorization token that is not a valid HTTP header value.
-pub(super) const INVALID_TOKEN: &str = "InvalidAuthToken";
-
 /// Converts `error` to a failure whose message usually begins with `context`.
 ///
 /// `is_temporary` says whether the SDK's last HTTP request failed transiently. If so, the failure
@@ -41,7 +38,11 @@ pub(super) fn credentials_failure(
     if find_cause::<InvalidHeaderValue>(error).is_some() {
         let reason =
             "the container's authorization token contains a line break or control character";
-        return Failure::fixable(format!("{context}: {reason}")).code(INVALID_TOKEN).fix(fix);
+        return Failure::fixable(format!("{context}: {reason}")).fix(
+            "remove it from `AWS_CONTAINER_AUTHORIZATION_TOKEN`, or from the file that \
+             `AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE` names; write that file with `printf %s`, because \
+             `echo` adds a line break",
+        );
     }
     let cause = describe_cause(error);
     // The SDK's own message names a Cargo feature, which a user cannot turn on.
