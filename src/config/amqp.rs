@@ -7,11 +7,9 @@
 
 use std::time::Duration;
 
-use super::{MAX_AMQP_NAME_BYTES, Sasl, Secret, percent_decode};
+use amq_protocol::uri::{AMQPScheme, AMQPUri};
 
-/// The default username and password of a new RabbitMQ server, which accepts them only on local
-/// connections.
-const GUEST: &str = "guest";
+use super::{Sasl, Secret, percent_decode};
 
 /// The address of one RabbitMQ server, with the credentials for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,46 +32,27 @@ impl AmqpUrl {
     /// Parses a URL. An error is a phrase such as "has no host", which the caller appends to the
     /// name of the setting. It never contains a part of the URL that may be secret.
     pub fn parse(url: &str) -> Result<Self, String> {
-        let (scheme, rest) = url.split_once("://").unwrap_or_default();
-        let is_tls = scheme.eq_ignore_ascii_case("amqps");
-        if !is_tls && !scheme.eq_ignore_ascii_case("amqp") {
-            return Err("must begin with `amqp://` or `amqps://`".to_owned());
-        }
-        if rest.contains('#') {
-            return Err("has a `#`, which must be written as `%23`".to_owned());
-        }
-
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, path) = match rest.split_once('/') {
-            Some((authority, path)) => (authority, Some(path)),
-            None => (rest, None),
-        };
-        if path.is_some_and(|path| path.contains('@')) || query.contains('@') {
-            let message = "has an `@` after the host: in the username and password, encode `/` as `%2F` \
-                 and `?` as `%3F`";
-            return Err(message.to_owned());
+        reject_likely_mistakes(url)?;
+        // The library ignores an unknown parameter, such as `cacertfile`, and quotes an invalid
+        // value, so it does not get the query.
+        let (without_query, query) = url.split_once('?').unwrap_or((url, ""));
+        let AMQPUri { scheme, authority, vhost, .. } = without_query
+            .parse::<AMQPUri>()
+            .map_err(|reason| format!("is not a valid AMQP URL: {reason}"))?;
+        if authority.port == 0 {
+            return Err("has the invalid port 0".to_owned());
         }
 
-        // Split at the last `@`. A host cannot contain `@`, so any earlier `@` belongs to the
-        // username or password.
-        let (userinfo, address) = authority.rsplit_once('@').unwrap_or((GUEST, authority));
-        let (username, password) = userinfo.split_once(':').unwrap_or((userinfo, GUEST));
-        let (host, port) = split_host_and_port(address)?;
         let mut url = Self {
-            host: decode_part("its host", host)?,
-            port: port.unwrap_or(if is_tls { 5671 } else { 5672 }),
-            is_tls,
-            vhost: parse_vhost(path)?,
-            username: decode_part("its user", username)?,
-            password: Secret::new(decode_part("its password", password)?),
+            host: authority.host,
+            port: authority.port,
+            is_tls: scheme == AMQPScheme::AMQPS,
+            vhost,
+            username: authority.userinfo.username,
+            password: Secret::new(authority.userinfo.password),
             sasl: None,
             heartbeat: None,
         };
-
-        // SASL PLAIN uses a NUL byte to separate the username from the password.
-        if url.username.contains('\0') || url.password.expose().contains('\0') {
-            return Err("has a NUL byte in the username or password".to_owned());
-        }
         url.apply_query_parameters(query)?;
         Ok(url)
     }
@@ -107,53 +86,37 @@ impl AmqpUrl {
     }
 }
 
-const INVALID_PORT_MESSAGE: &str = "has an invalid port (enclose an IPv6 address in `[…]`; in the username and password, encode \
-     `/` as `%2F`, `?` as `%3F` and `#` as `%23`)";
-
-/// Splits `host:port` or `[IPv6 address]:port`. The port is optional.
-fn split_host_and_port(address: &str) -> Result<(&str, Option<u16>), String> {
-    // `port` is all the text after the host, including the colon.
-    let (host, port) = match address.strip_prefix('[') {
-        Some(rest) => {
-            let unclosed_bracket = "is missing the closing `]` of an IPv6 address";
-            rest.split_once(']').ok_or(unclosed_bracket)?
-        }
-        None => address.split_at(address.find(':').unwrap_or(address.len())),
-    };
-    if host.is_empty() {
-        return Err("has no host".to_owned());
+/// Rejects the URLs that the library would read as another server or password, or quote in its
+/// error.
+fn reject_likely_mistakes(url: &str) -> Result<(), String> {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    if !scheme.eq_ignore_ascii_case("amqp") && !scheme.eq_ignore_ascii_case("amqps") {
+        return Err("must begin with `amqp://` or `amqps://`".to_owned());
+    }
+    if rest.contains('#') {
+        return Err("has a `#`, which must be written as `%23`".to_owned());
     }
 
-    // The grammar allows a colon without a number after it.
-    if port.is_empty() || port == ":" {
-        return Ok((host, None));
+    let (authority, after_host) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    if after_host.contains('@') {
+        let message = "has an `@` after the host: in the username and password, encode `/` as `%2F` \
+             and `?` as `%3F`";
+        return Err(message.to_owned());
     }
-    let number =
-        port.strip_prefix(':').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    match number.and_then(|number| number.parse().ok()) {
-        Some(port) if port > 0 => Ok((host, Some(port))),
-        _ => Err(INVALID_PORT_MESSAGE.to_owned()),
-    }
-}
-
-/// Decodes the virtual host from the URL's path, which is given without its leading `/`.
-fn parse_vhost(path: Option<&str>) -> Result<String, String> {
-    let Some(path) = path else { return Ok("/".to_owned()) };
-    if path.contains('/') {
+    let path = after_host.split('?').next().unwrap_or_default();
+    if path.matches('/').count() > 1 {
         let message = "has a `/` in the virtual host, username or password: encode it as `%2F` (the path \
              for the default virtual host is `/%2F`)";
         return Err(message.to_owned());
     }
-    let vhost = decode_part("its virtual host", path)?;
-    if vhost.len() > MAX_AMQP_NAME_BYTES {
-        return Err(format!("has a virtual host of more than {MAX_AMQP_NAME_BYTES} bytes"));
-    }
-    Ok(vhost)
-}
 
-/// Percent-decodes `text`. `part` names that part of the URL in the error.
-fn decode_part(part: &str, text: &str) -> Result<String, String> {
-    percent_decode(text).map_err(|error| format!("{part}: {error}"))
+    // An empty variable leaves no host, which the library would replace with `localhost`.
+    let address = authority.rsplit('@').next().unwrap_or_default();
+    if address.is_empty() || address.starts_with(':') {
+        return Err("has no host".to_owned());
+    }
+    percent_decode(rest).map_err(|error| format!("has an invalid escape: {error}"))?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -214,7 +177,7 @@ mod tests {
             ("http://u:hush@host", "must begin with"),
             ("u:hush@host", "must begin with"),
             ("amqp://u:hush@/vhost", "no host"),
-            ("amqp://u:hush@[::1", "closing `]`"),
+            ("amqp://u:hush@[::1", "IPv6"),
             ("amqp://u:hush@fe80::1", "port"),
             ("amqp://u:hush@host:0", "port"),
             ("amqp://u:hush@host:+5672", "port"),
@@ -223,12 +186,12 @@ mod tests {
             ("amqp://u:12?hush@host/v", "`@` after the host"),
             ("amqp://u:12#hush@host/v", "`#`"),
             ("amqp://u:hu/sh", "port"),
-            ("amqp://u:hush%2@host", "its password: `%`"),
-            ("amqp://hush%ff@host", "its user: a percent-encoded value is not UTF-8"),
-            ("amqp://host/hush%zz", "its virtual host: `%`"),
+            ("amqp://u:hush%2@host", "invalid escape: `%`"),
+            ("amqp://hush%ff@host", "a percent-encoded value is not UTF-8"),
+            ("amqp://host/hush%zz", "invalid escape: `%`"),
             ("amqp://host/a/hush", "a `/` in the virtual host"),
-            ("amqp://u:hush%00@host", "a NUL"),
-            ("amqp://u:hush@host?cacertfile=/a", "`cacertfile`"),
+            ("amqp://u:hush%00@host", "NUL"),
+            ("amqp://u:hush@host/v?cacertfile=/a", "`cacertfile`"),
             ("amqp://u:hush@host?heartbeat=hush", "`heartbeat`"),
             ("amqp://u:hush@host?heartbeat=0", "`heartbeat`"),
             ("amqp://u:hush@host?auth_mechanism=hush", "`auth_mechanism`"),
@@ -240,6 +203,6 @@ mod tests {
         }
         // AMQP limits a name to 255 bytes.
         let long = format!("amqp://host/{}", "v".repeat(256));
-        assert!(AmqpUrl::parse(&long).unwrap_err().contains("more than 255 bytes"));
+        assert!(AmqpUrl::parse(&long).unwrap_err().contains("at most 255 bytes"));
     }
 }

@@ -82,7 +82,8 @@ pub(super) fn render_redacted_yaml(root: &Field<'_>) -> String {
 /// 8 bytes of the hash in hexadecimal.
 pub(super) fn digest_shared_settings(root: &Field<'_>) -> String {
     let hash = digest(&SHA256, render_without(root, PER_INSTANCE_PATHS).as_bytes());
-    hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    let (start, _) = hash.as_ref().split_at(8);
+    hex::encode(start)
 }
 
 fn render_without(root: &Field<'_>, omitted_paths: &'static [&'static str]) -> String {

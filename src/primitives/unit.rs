@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use bytesize::ParseOptions;
+
 /// The space-separated spellings of each time unit, and its length in milliseconds. The largest
 /// unit comes first.
 const TIME_UNITS: [(&str, u64); 5] = [
@@ -13,22 +15,13 @@ const TIME_UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-/// The space-separated, lowercase spellings of each size unit, and its number of bytes. A bare `M`
-/// is not accepted, because it is decimal in Kubernetes and binary in Java.
-const SIZE_UNITS: [(&str, u64); 9] = [
-    ("b", 1),
-    ("kb", 1000),
-    ("mb", 1_000_000),
-    ("gb", 1_000_000_000),
-    ("tb", 1_000_000_000_000),
-    ("kib ki", 1 << 10),
-    ("mib mi", 1 << 20),
-    ("gib gi", 1 << 30),
-    ("tib ti", 1 << 40),
-];
+/// A number may not have more decimal places, because `1.000` means a thousand in some locales.
+const MAX_DECIMAL_PLACES: usize = 2;
 
 /// Parses a duration such as `250ms`, `1min`, `1.5h` or `1m30s`. Every number needs a unit, and the
 /// units must descend.
+///
+/// The crate `humantime` is not used, because it reads `5M` as five months and `1 30s` as 130 s.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     // Each search continues where the previous one ended, which rejects repeated and ascending
     // units.
@@ -49,13 +42,19 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 }
 
 /// Parses a size such as `8MiB`, `8Mi`, `16MB` or `1.5GiB`, or a bare number of bytes. Units are
-/// case-insensitive.
+/// case-insensitive. A bare `M` is not accepted, because it is decimal in Kubernetes and binary in
+/// Java.
 pub fn parse_bytes(text: &str) -> Option<usize> {
     let (number, unit) = split_while(text, is_numeric);
-    let unit = if unit.is_empty() { "b" } else { unit };
-    let includes_unit = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(unit));
-    let (_, unit_bytes) = SIZE_UNITS.iter().find(|(names, _)| includes_unit(names))?;
-    parse_and_multiply(number, *unit_bytes)?.try_into().ok()
+    // The library would round `1.5`, whose unit was forgotten, to one byte.
+    if let Some((_, fraction)) = number.split_once('.')
+        && (unit.is_empty() || fraction.len() > MAX_DECIMAL_PLACES)
+    {
+        return None;
+    }
+    let size = ParseOptions::default().reject_short_units().parse(text).ok()?.as_u64();
+    // The library saturates on overflow.
+    if size == u64::MAX { None } else { size.try_into().ok() }
 }
 
 fn is_numeric(c: char) -> bool {
@@ -72,13 +71,14 @@ fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
 /// Parses `number`, multiplies it by `unit_size`, and rounds down. Returns `None` if it is invalid
 /// or overflows.
 ///
-/// At most two decimal places are accepted, because `1.000` means a thousand in some locales. If
-/// `unit_size` is 1, the number must be whole, because the result cannot express a fraction of a
-/// byte or of a millisecond.
+/// If `unit_size` is 1, the number must be whole, because the result cannot express a fraction of a
+/// millisecond.
 fn parse_and_multiply(number: &str, unit_size: u64) -> Option<u64> {
     let (whole, hundredths) = match number.split_once('.') {
         None => (number, 0),
-        Some((whole, fraction)) if unit_size > 1 && (1..=2).contains(&fraction.len()) => {
+        Some((whole, fraction))
+            if unit_size > 1 && (1..=MAX_DECIMAL_PLACES).contains(&fraction.len()) =>
+        {
             // Pad on the right, so that `.5` is 50 hundredths.
             (whole, format!("{fraction:0<2}").parse::<u64>().ok()?)
         }
@@ -146,7 +146,8 @@ mod tests {
         for text in ["1m30s", "1min 30s", "1.5m", "90 seconds", "0h1m29s1000ms"] {
             assert_eq!(parse_duration(text), Some(Duration::from_secs(90)), "{text}");
         }
-        let ambiguous = ["1m30", "30s1m", "1m1m", "1M", "1.000s", "1,5s", "0.5ms", "1..5s"];
+        let ambiguous =
+            ["1m30", "30s1m", "1m1m", "5M", "1 30s", "1.000s", "1,5s", "0.5ms", "1..5s"];
         for wrong in ["30", "s", "-1s", "99999999999999999999s", ""].iter().chain(&ambiguous) {
             assert_eq!(parse_duration(wrong), None, "{wrong}");
         }

@@ -140,9 +140,7 @@ fn queue_hash(event: &ParkedEventSummary) -> i64 {
 /// Returns the event's columns for display. Values that are not UTF-8 are shown as CQL blob
 /// literals.
 fn display_columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
-    let hex = |bytes: &[u8]| {
-        bytes.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
-    };
+    let blob_literal = |bytes: &[u8]| format!("0x{}", hex::encode(bytes));
     // A name that starts with `@` is metadata that the relay adds.
     let table_columns = event
         .shape
@@ -157,9 +155,9 @@ fn display_columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
                 Value::Text(bytes) if column.type_oid == types::PAIRS => {
                     Some(pairs::to_json(bytes))
                 }
-                Value::Text(bytes) => {
-                    Some(std::str::from_utf8(bytes).map_or_else(|_| hex(bytes), str::to_owned))
-                }
+                Value::Text(bytes) => Some(
+                    std::str::from_utf8(bytes).map_or_else(|_| blob_literal(bytes), str::to_owned),
+                ),
                 _ => None,
             };
             ParkedColumn { name: column.name.clone(), value, omitted_bytes: None }

@@ -145,5 +145,5 @@ fn to_postgres_text(text: &str, type_oid: u32) -> Result<String, &'static str> {
 
 /// Formats `bytes` as PostgreSQL prints a `bytea`, such as `\x01ff`.
 pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold("\\x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+    format!("\\x{}", hex::encode(bytes))
 }

@@ -3,13 +3,11 @@
 //! The retries take a few seconds at most. Callers that must outlast an outage add their own
 //! backoff.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use hyper::Response;
 use reqwest::StatusCode;
 use reqwest::header::RETRY_AFTER;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 use tokio::time::sleep;
 
 use super::HttpResult;
@@ -51,15 +49,13 @@ pub(super) async fn with_retries<F: Future<Output = HttpResult>>(
 /// in the past.
 ///
 /// RFC 9110, section 10.2.3, allows a number of seconds, or a date in any of the three formats of
-/// section 5.6.7. RFC 2822 dates, which may have a numeric time zone, are accepted too.
+/// section 5.6.7.
 pub fn retry_after<B>(response: &Response<B>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }
-    let date = httpdate::parse_http_date(text).map(OffsetDateTime::from);
-    let retry_at = date.or_else(|_| OffsetDateTime::parse(text, &Rfc2822)).ok()?;
-    (retry_at - OffsetDateTime::now_utc()).try_into().ok()
+    httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok()
 }
 
 #[cfg(test)]
@@ -69,19 +65,18 @@ mod tests {
     #[test]
     fn retry_after_accepts_every_date_format() {
         // This is 2069-01-01T00:00:00Z, which each of the dates denotes.
-        let retry_at = OffsetDateTime::from_unix_timestamp(3_124_224_000).unwrap();
+        let retry_at = SystemTime::UNIX_EPOCH + Duration::from_secs(3_124_224_000);
         for date in [
             "Tue, 01 Jan 2069 00:00:00 GMT",
             "Tuesday, 01-Jan-69 00:00:00 GMT",
             "Tue Jan  1 00:00:00 2069",
-            "Tue, 1 Jan 2069 02:00:00 +0200",
         ] {
             let response = Response::builder().header(RETRY_AFTER, date).body(()).unwrap();
-            let before = OffsetDateTime::now_utc();
+            let before = SystemTime::now();
             // The delay is the date minus the time of the call. Subtracting it from the expected
             // date must thus give the time of the call.
             let parsed_at = retry_at - retry_after(&response).expect(date);
-            assert!((before..=OffsetDateTime::now_utc()).contains(&parsed_at), "{date}");
+            assert!((before..=SystemTime::now()).contains(&parsed_at), "{date}");
         }
     }
 }

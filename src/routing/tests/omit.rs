@@ -123,7 +123,7 @@ fn json_inside_a_string_is_not_sent_as_the_payload() {
 fn members_are_removed_from_several_columns_including_a_bytea() {
     let shape = shape(&[("id", TEXT), ("payload", BYTEA), ("meta", types::JSONB)]);
     let row = |payload: &[u8]| {
-        let digits: String = payload.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(payload);
         event(&shape, [Some("e1"), Some(&format!(r"\x{digits}")), Some(r#"{"ip": 1, "a": 2}"#)])
     };
     let mut router = router(

@@ -134,9 +134,7 @@ fn group_id<'a>(key: Option<&'a [u8]>, deduplication_id: &'a str) -> Cow<'a, str
     if (1..=MAX_GROUP_ID_BYTES).contains(&key.len()) && key.iter().all(u8::is_ascii_graphic) {
         return String::from_utf8_lossy(key);
     }
-    let hash = digest(&SHA256, key);
-    let digit_pairs: Vec<_> = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    Cow::Owned(digit_pairs.concat())
+    Cow::Owned(hex::encode(digest(&SHA256, key)))
 }
 
 /// Returns `bytes` as text if both services allow all its characters, which are those of XML 1.0.

@@ -219,5 +219,5 @@ impl AuditStore<'_> {
 }
 
 fn key_literal(key: ReceiptKey) -> String {
-    format!("decode('{}', 'hex')", key.to_bytes().map(|byte| format!("{byte:02x}")).concat())
+    format!("decode('{}', 'hex')", hex::encode(key.to_bytes()))
 }

@@ -99,7 +99,7 @@ fn preview(bytes: &[u8], max_bytes: usize) -> String {
         !has_split_character
     });
     if is_binary {
-        start.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}")) + ellipsis
+        format!("0x{}{ellipsis}", hex::encode(start))
     } else {
         String::from_utf8_lossy(start).into_owned() + ellipsis
     }
