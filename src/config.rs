@@ -140,7 +140,7 @@ pub use create::{CreateExchanges, CreateTopics};
 pub use error::ConfigError;
 pub(crate) use error::{did_you_mean, most_similar};
 use expand::ParseContext;
-pub(crate) use expand::{escape_references, without_newline};
+pub(crate) use expand::escape_references;
 pub use file::{ConfigFile, RelayAccess};
 pub use http::HttpTls;
 pub use http_sink::HttpSinkConfig;
@@ -345,7 +345,7 @@ impl Config {
         file: Option<PathBuf>,
         env: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        let mut config = Self::parse_with(text, file, env, &text::read_verbatim)?;
+        let mut config = Self::parse_with(text, file, env, &text::read)?;
         let certificate_files: Vec<PathBuf> =
             config.sinks.iter().flat_map(|(_, sink)| sink.files_to_watch()).collect();
         for path in certificate_files {

@@ -13,13 +13,13 @@ use clap::{Args, Subcommand};
 
 use super::output_failure;
 use crate::admin::import::{self, ConverterChoice, DifferenceKind, ImportRequest, Input};
-use crate::config::text::{self, TextError};
+use crate::config::text;
 use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Examples:
   pgoutbox import debezium connector.json --worker connect-distributed.properties > orders.yaml
-  pgoutbox import debezium register.sh --key-converter string --value-converter json > orders.yaml
+  pgoutbox import debezium connector.json --key-converter string --value-converter json > orders.yaml
   pgoutbox import debezium compose.yaml --connector orders > orders.yaml
   curl -s localhost:8083/connectors/orders | pgoutbox import debezium - > orders.yaml";
 
@@ -35,16 +35,14 @@ enum OtherRelay {
     /// Convert a Debezium connector that uses the outbox EventRouter
     ///
     /// Prints a configuration that keeps the record format where possible. Assumptions and
-    /// differences for consumers are listed on standard error. Passwords are not copied, and
-    /// scripts are not executed.
+    /// differences for consumers are listed on standard error. Passwords are not copied.
     #[command(after_help = EXAMPLES)]
     Debezium(DebeziumArgs),
 }
 
 #[derive(Debug, Args)]
 struct DebeziumArgs {
-    /// Connector as JSON, YAML, properties, environment variables, a script or ksqlDB SQL; `-`
-    /// reads standard input
+    /// Connector as JSON, YAML, properties or environment variables; `-` reads standard input
     file: PathBuf,
     /// Connector to import from a file with several, by name or number
     #[arg(long, value_name = "NAME")]
@@ -143,13 +141,9 @@ fn path_unless_stdin(file: &Path) -> Option<&Path> {
 
 /// Reads the text of a file, or of standard input for `None`.
 fn read(file: Option<&Path>) -> Result<String, Failure> {
-    let (name, bytes) = match file {
-        Some(file) => {
-            let bytes = File::open(file).map_err(TextError::from).and_then(text::read_bytes);
-            (file.display().to_string(), bytes)
-        }
-        None => ("standard input".to_owned(), text::read_bytes(io::stdin())),
+    let (name, text) = match file {
+        Some(file) => (file.display().to_string(), File::open(file).and_then(text::read_stream)),
+        None => ("standard input".to_owned(), text::read_stream(io::stdin())),
     };
-    let text = bytes.and_then(|bytes| text::decode_or_latin1(&bytes));
     text.map_err(|error| Failure::configuration(format!("cannot read `{name}`")).cause(error))
 }

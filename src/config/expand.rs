@@ -246,8 +246,8 @@ impl<'a> ParseContext<'a> {
         }
     }
 
-    /// Reads the file at `path`, adds it to the watched files, and returns its text without one
-    /// trailing newline.
+    /// Reads the file at `path`, adds it to the watched files, and returns its text without
+    /// trailing whitespace, which editors add unnoticed.
     pub(super) fn read_and_watch_file(&self, path: &str) -> Result<String, String> {
         if path.is_empty() {
             return Err("`${file:…}` needs a path".to_owned());
@@ -256,7 +256,7 @@ impl<'a> ParseContext<'a> {
         let text = (self.read_file)(&file)
             .map_err(|error| format!("file `{path}` cannot be read: {error}"))?;
         self.watched_files.borrow_mut().push(WatchedFile::new(file, text.as_bytes()));
-        let text = without_newline(&text);
+        let text = text.trim_ascii_end();
         // An empty file may be a secret that has not been written yet, which must not be used as an
         // empty password.
         if text.is_empty() { Err(format!("file `{path}` is empty")) } else { Ok(text.to_owned()) }
@@ -266,12 +266,6 @@ impl<'a> ParseContext<'a> {
 /// Escapes `${` in `text`, so that a setting that is not a template reads it back unchanged.
 pub(crate) fn escape_references(text: &str) -> String {
     text.replace("${", "${$}{")
-}
-
-/// Removes one trailing `\n` or `\r\n`, which editors add to a file.
-pub(crate) fn without_newline(text: &str) -> &str {
-    let line = text.strip_suffix('\n').map(|line| line.strip_suffix('\r').unwrap_or(line));
-    line.unwrap_or(text)
 }
 
 fn push_literal(parts: &mut Vec<TemplatePart>, literal: &str) {
@@ -291,7 +285,7 @@ mod tests {
         env: &'a dyn Fn(&str) -> Option<String>,
         base_dir: &Path,
     ) -> ParseContext<'a> {
-        ParseContext::new(env, &|path| std::fs::read_to_string(path), base_dir.to_owned())
+        ParseContext::new(env, &crate::config::text::read, base_dir.to_owned())
     }
 
     /// Expands `text` as a YAML document that consists of one quoted string. An error begins with
@@ -354,11 +348,11 @@ mod tests {
     }
 
     #[test]
-    fn only_one_trailing_newline_is_removed_from_a_file() {
+    fn a_byte_order_mark_and_trailing_whitespace_are_removed_from_a_file() {
         let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("secret"), "  a\n\n").unwrap();
+        std::fs::write(folder.path().join("secret"), "\u{feff}  a\nb \r\n\n").unwrap();
         let expander = new_context(&|_| None, folder.path());
-        assert_eq!(expand_with("${file:secret}|", &expander).unwrap(), "  a\n|");
+        assert_eq!(expand_with("${file:secret}|", &expander).unwrap(), "  a\nb|");
         let error = expand_with("${file:absent}", &expander).unwrap_err();
         assert!(error.starts_with("1:2: file `absent` cannot be read: "), "{error}");
     }

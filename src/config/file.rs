@@ -53,8 +53,7 @@ impl ConfigFile {
 
     /// Returns the SHA-256 digest of the text, in lowercase hexadecimal.
     pub fn digest(&self) -> String {
-        let hash = digest(&SHA256, self.text.as_bytes());
-        hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(digest(&SHA256, self.text.as_bytes()))
     }
 
     /// Parses the whole file, with the process's environment variables. `shard_flag` is the value
@@ -69,7 +68,7 @@ impl ConfigFile {
     pub fn parse_access(&self, shard_flag: Option<u32>) -> Result<RelayAccess, ConfigError> {
         let env = environment(shard_flag);
         let base_dir = self.path.parent().unwrap_or(Path::new("")).to_owned();
-        let context = ParseContext::new(&env, &text::read_verbatim, base_dir);
+        let context = ParseContext::new(&env, &text::read, base_dir);
         let access =
             yaml::parse(&self.text, &context).and_then(|root| read_access(&root, &self.path));
         access.map_err(|error| error.in_file(Some(self.path.as_path())))

@@ -8,6 +8,8 @@
 use std::hash::BuildHasher;
 use std::path::{Path, PathBuf};
 
+use super::text;
+
 /// A watched file, with a hash of the content that it had when the configuration was loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchedFile {
@@ -17,6 +19,9 @@ pub struct WatchedFile {
 
 impl WatchedFile {
     pub(super) fn new(path: PathBuf, content: &[u8]) -> Self {
+        // A text file is hashed as decoded text, so that `content` may be either that or its bytes.
+        let decoded = text::decode(content);
+        let content = decoded.as_ref().map_or(content, String::as_bytes);
         let digest = foldhash::quality::FixedState::default().hash_one(content);
         Self { path, digest }
     }
@@ -45,7 +50,8 @@ mod tests {
         let write =
             |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
         write("password", "read again by each connection");
-        write("token", "old\n");
+        // The byte order mark is not a part of the token, and must not count as a change.
+        write("token", "\u{feff}old\n");
         write("ca.pem", "ca");
         // Like the database password, RabbitMQ's certificates are read again by each connection.
         write("other.pem", "ca");

@@ -50,7 +50,7 @@ impl Inspection {
     /// Inspects `text`, which is the content of `file`. `env` looks up environment variables.
     pub fn from_text(text: &str, file: &Path, env: &dyn Fn(&str) -> Option<String>) -> Self {
         let mut context =
-            ParseContext::new(env, &text::read_verbatim, file.parent().unwrap_or(file).to_owned());
+            ParseContext::new(env, &text::read, file.parent().unwrap_or(file).to_owned());
         context.inspection_log = Some(InspectionLog::default());
         let mut locations = HashMap::new();
         let parsed = yaml::parse(text, &context).and_then(|root| {

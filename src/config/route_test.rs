@@ -62,7 +62,7 @@ pub fn load(path: &Path) -> Result<Vec<RouteTest>, ConfigError> {
 pub fn parse(text: &str) -> Result<Vec<RouteTest>, ConfigError> {
     // Nothing in a test file is expanded, so the environment, the file reader and the base
     // directory are dummies.
-    let context = ParseContext::new(&|_| None, &text::read_verbatim, PathBuf::new());
+    let context = ParseContext::new(&|_| None, &text::read, PathBuf::new());
     let root = yaml::parse(text, &context)?;
     let file = root.map_with_keys(&["types", "tests"])?;
     let tests = file.need("tests")?;

@@ -4,7 +4,7 @@
 //! relay runs. A new password applies to the next connection, and existing connections stay open.
 //! If the password is a token, [`jwt_expiry`] tells its user when to look it up again.
 
-use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
 use super::command;
-use crate::config::{PasswordSource, Secret, without_newline};
+use crate::config::{PasswordSource, Secret, text};
 use crate::primitives::failure::Failure;
 
 /// Returns the current password, and blocks while a command runs. `section` names the part of the
@@ -60,10 +60,45 @@ struct Claims {
 /// Reads a password file. A missing or empty file is a transient failure, because it is probably
 /// being replaced.
 fn read_password_file(path: &Path) -> Result<Secret, Failure> {
-    let failed = |what| Failure::transient(format!("password file `{}` {what}", path.display()));
-    let text = fs::read_to_string(path).map_err(|error| failed("cannot be read").cause(error))?;
-    match without_newline(&text) {
-        "" => Err(failed("is empty")),
+    let describe = |what| format!("password file `{}` {what}", path.display());
+    let text = text::read(path).map_err(|error| {
+        let message = describe("cannot be read");
+        match error.kind() {
+            ErrorKind::InvalidData => Failure::fixable(message).cause(error),
+            _ => Failure::transient(message).cause(error),
+        }
+    })?;
+    match text.trim_ascii_end() {
+        "" => Err(Failure::transient(describe("is empty"))),
         password => Ok(Secret::new(password)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::primitives::failure::FailureClass;
+
+    fn read_file_with(content: &[u8]) -> Result<Secret, Failure> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), content).unwrap();
+        read_password_file(file.path())
+    }
+
+    #[test]
+    fn what_an_editor_adds_is_not_a_part_of_the_password() {
+        assert_eq!(read_file_with(b"\xEF\xBB\xBFa b \r\n\n").unwrap().expose(), "a b");
+        assert_eq!(read_file_with(b"\xFF\xFEa\0\r\0\n\0").unwrap().expose(), "a");
+    }
+
+    #[test]
+    fn a_password_file_in_another_encoding_needs_a_fix() {
+        let failure = read_file_with(b"hush\xE9").unwrap_err();
+        assert_eq!(failure.class(), FailureClass::Fixable);
+        let message = failure.to_string();
+        assert!(
+            message.contains("save the file as UTF-8") && !message.contains("hush"),
+            "{message}"
+        );
     }
 }

@@ -15,6 +15,9 @@ const MAX_LISTED_ITEMS: usize = 20;
 
 const EXPORT_FIX: &str = "import the output of `curl HOST:8083/connectors/NAME`";
 
+const READABLE_FORMS: &str =
+    "the import reads only JSON, YAML, Java properties and files of environment variables";
+
 /// Removes the connectors from `contents`, which was parsed from `text`, and returns the one to
 /// import.
 ///
@@ -106,8 +109,8 @@ pub(super) fn no_such_worker_error(cluster: &str, names: &[String]) -> ConfigErr
     ConfigError::invalid(NO_LOCATION, message)
 }
 
-/// Removes duplicate connectors, and keeps the file's order. A script often has a connector once to
-/// create it and once to update it. Connectors with equal options are distinct only if they have
+/// Removes duplicate connectors, and keeps the file's order. A file can have a connector both as a
+/// resource and in an annotation. Connectors with equal options are distinct only if they have
 /// different names.
 fn deduplicate(all: Vec<Candidate>) -> Vec<Candidate> {
     // Named connectors come first, so that an unnamed duplicate is the one that is removed.
@@ -189,9 +192,7 @@ fn no_connector_error(contents: &FileContents, text: &str) -> ConfigError {
     } else if is_commented {
         format!("`{CONNECTOR_CLASS_OPTION}` is commented out")
     } else if text.contains(CONNECTOR_CLASS_OPTION) || text.contains("PostgresConnector") {
-        format!(
-            "the connector is in a form that cannot be read, such as source code or Terraform: {EXPORT_FIX}"
-        )
+        format!("the connector is in a form that cannot be read; {READABLE_FORMS}: {EXPORT_FIX}")
     } else if !contents.workers.is_empty() {
         "the file has a Kafka Connect worker but no connector: pass it to `--worker`, and import \
          the connector's file"
@@ -201,7 +202,7 @@ fn no_connector_error(contents: &FileContents, text: &str) -> ConfigError {
          `application.properties`, and pass this file's settings to `--set`"
             .to_owned()
     } else {
-        format!("`{CONNECTOR_CLASS_OPTION}` is missing: this is not a Debezium configuration")
+        format!("`{CONNECTOR_CLASS_OPTION}` is missing, and {READABLE_FORMS}: {EXPORT_FIX}")
     };
     ConfigError::invalid(NO_LOCATION, cause)
 }

@@ -1,30 +1,23 @@
 //! Finds Debezium connectors and Kafka Connect workers in a file, for `pgoutbox import`.
 //!
-//! A *form* is a file format, such as JSON, YAML or a shell script, and the submodules read them.
+//! A *form* is a file format, such as JSON, YAML or Java properties, and the submodules read them.
 //! Each reader is a function like `read(contents, text, line)`. It searches `text`, which begins on
 //! `line` of the imported file, and adds what it finds to `contents`.
 //!
-//! Forms nest: a Compose file can hold a script, which holds JSON. A reader passes such inner texts
+//! Forms nest: a `ConfigMap` can hold a properties file or JSON. A reader passes such inner texts
 //! to [`FileContents::read_embedded`]. Nothing is executed, and no other file is opened. The work
-//! for one file is limited by counting *items*: YAML or JSON values, words of a script, and lines.
+//! for one file is limited by counting *items*: YAML or JSON values, and lines.
 //!
 //! - `properties` parses Java properties, and `flat` finds a connector or worker in such a list of
 //!   names and values.
 //! - `json` reads JSON, `tree` searches YAML and JSON documents, and `resource` recognizes the
 //!   Kubernetes resources in them.
-//! - `shell` splits a shell script into words, which `script` then searches.
-//! - `ksql` reads ksqlDB statements.
-//! - `prose` reads Markdown files, and the `.http` files of REST clients.
 
 mod properties;
 mod flat;
 mod json;
 mod resource;
 mod tree;
-mod shell;
-mod script;
-mod ksql;
-mod prose;
 
 use std::sync::LazyLock;
 
@@ -104,19 +97,12 @@ impl FileContents {
         let mut lines = text.lines().map(str::trim).filter(|line| !is_comment(line));
         let first = lines.next().unwrap_or_default();
         if text.starts_with("#!") {
-            script::read(self, text, line)
-        } else if prose::is_markdown(text) {
-            prose::read_markdown(self, text, line)
+            // A script's assignments look like properties, but only running it gives their values.
+            Ok(())
         } else if json::is_json(first) {
             json::read(self, text, line)
         } else if is_yaml(first) {
             tree::read(self, text, line)
-        } else if prose::is_http(text) {
-            prose::read_http(self, text, line)
-        } else if script::is_script(text) {
-            script::read(self, text, line)
-        } else if ksql::is_ksql(text) {
-            ksql::read(self, text, line)
         } else if properties::is_properties(first) {
             flat::read(self, text, line)
         } else {

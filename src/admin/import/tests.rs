@@ -237,7 +237,7 @@ fn an_invalid_connector_gets_one_error_with_its_location() {
     errors.extend(invalid_options.map(|option| import_minimal_connector(&[option]).unwrap_err()));
     insta::assert_snapshot!(errors.join("\n"), @r"
     c.json:3:3: not valid JSON: expected `,` or `}`
-    c.json: `connector.class` is missing: this is not a Debezium configuration
+    c.json: `connector.class` is missing, and the import reads only JSON, YAML, Java properties and files of environment variables: import the output of `curl HOST:8083/connectors/NAME`
     c.json:4:22: `connector.class` is `io.debezium.connector.mysql.MySqlConnector`: only the PostgreSQL connector `io.debezium.connector.postgresql.PostgresConnector` is supported
     c.json:4:17: `transforms` has no `io.debezium.transforms.outbox.EventRouter`, which the import needs: pgoutbox publishes outbox events, and does no general change data capture (CDC). If the table is an outbox, start with `pgoutbox init --example --url URL --table TABLE`, and write the route by hand: see docs/debezium-import.md#an-outbox-without-the-eventrouter
     c.json:5:42: `transforms.outbox.route.topic.regex` uses lookahead or lookbehind, which is not supported: match the events to exclude in an earlier route

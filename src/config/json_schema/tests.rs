@@ -113,7 +113,7 @@ fn the_schema_has_the_parsers_keys_and_choices() {
     let env =
         |name: &str| (name == "CARGO_MANIFEST_DIR").then(|| env!("CARGO_MANIFEST_DIR").to_owned());
     for sample in samples() {
-        let context = ParseContext::new(&env, &text::read_verbatim, PathBuf::new());
+        let context = ParseContext::new(&env, &text::read, PathBuf::new());
         let file = yaml::parse(&sample, &context).unwrap();
         root::parse_config(&file).unwrap_or_else(|error| panic!("{error}\n{sample}"));
         assert_schema_matches_parser(&schema, &[&schema], &file);

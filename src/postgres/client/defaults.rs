@@ -2,10 +2,11 @@
 //! environment, a service file and `~/.postgresql` (PostgreSQL manual, "Environment Variables" and
 //! "The Connection Service File").
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use super::conninfo::Pairs;
+use crate::config::text;
 use crate::primitives::failure::Failure;
 
 /// Maps libpq's environment variables to their keys. Besides those that the relay supports, it
@@ -130,7 +131,7 @@ fn default_tls_files(pairs: &Pairs, home: &str) -> Pairs {
 /// location is unknown.
 fn read_service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
     for file in files.iter().flatten() {
-        match fs::read_to_string(file) {
+        match text::read(Path::new(file)) {
             Ok(text) => {
                 if let Some(pairs) = parse_service_section(&text, name) {
                     return Ok(pairs);
@@ -165,6 +166,8 @@ pub(super) fn parse_service_section(text: &str, name: &str) -> Option<Pairs> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn pairs(pairs: &[(&str, &str)]) -> Pairs {

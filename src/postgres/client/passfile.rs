@@ -8,7 +8,7 @@ use std::{env, fs, io};
 use tracing::warn;
 
 use super::settings::{Host, Settings};
-use crate::config::Secret;
+use crate::config::{Secret, text};
 use crate::primitives::shell;
 
 /// The default directories of the server's Unix socket. A connection through one of them matches
@@ -45,7 +45,7 @@ fn read_private_file(path: &Path) -> io::Result<String> {
             "the file has group or world access",
         ));
     }
-    fs::read_to_string(path)
+    text::read(path)
 }
 
 fn unusable_file_fix(path: &Path, error: &io::Error) -> String {

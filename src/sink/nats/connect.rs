@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::NatsConnection;
-use crate::config::{NatsConfig, NatsLogin, PasswordSource};
+use crate::config::{NatsConfig, NatsLogin, PasswordSource, text};
 use crate::net::{password, tls};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::sink::request::Connector;
@@ -158,7 +158,8 @@ impl NatsConnector {
             Some(NatsLogin::Token(token)) => ConnectOptions::with_token(read_secret(token).await?),
             Some(NatsLogin::NKey(seed)) => ConnectOptions::with_nkey(read_secret(seed).await?),
             Some(NatsLogin::CredentialsFile(path)) => {
-                ConnectOptions::with_credentials_file(path).await.map_err(|error| {
+                let options = text::read(path).and_then(|it| ConnectOptions::with_credentials(&it));
+                options.map_err(|error| {
                     Failure::fixable(format!(
                         "`credentials_file` {} cannot be used",
                         path.display()

@@ -13,18 +13,15 @@ const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "Postg
   "database.password": "hush", "plugin.name": "pgoutput", "transforms": "t", "transforms.t.type": "EventRouter"}}"#;
 
 fn flags_select_a_connector_and_supply_its_missing_settings() {
-    // The input is a script that registers two connectors. It would create the file `ran` if the
-    // import executed it.
     let dir = TempDir::new().unwrap();
-    let script =
-        ["a", "b"].map(|name| format!("curl -d '{}' host\n", CONNECTOR.replace("NAME", name)));
-    fs::write(dir.path().join("register.sh"), format!("touch ran\n{}", script.concat())).unwrap();
+    let connectors = ["a", "b"].map(|name| CONNECTOR.replace("NAME", name));
+    fs::write(dir.path().join("connectors.json"), format!("[{}]", connectors.join(","))).unwrap();
     fs::write(dir.path().join("worker.env"), "CONNECT_BOOTSTRAP_SERVERS=worker:9092").unwrap();
     // This closure runs the import with additional flags, and returns its exit code, stdout and
     // stderr.
     let import = |flags: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
-        command.current_dir(dir.path()).args(["import", "debezium", "register.sh"]);
+        command.current_dir(dir.path()).args(["import", "debezium", "connectors.json"]);
         let output = command.args(flags.split_whitespace()).output().unwrap();
         let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
         (output.status.code(), out, err)
@@ -44,6 +41,5 @@ fn flags_select_a_connector_and_supply_its_missing_settings() {
     // The notes name the variable that replaces the password, and the table that is assumed because
     // the connector lists none.
     assert!(err.contains("to set: PGPASSWORD") && err.contains("`public.outbox`"), "{err}");
-    let reveals_password = (out + &err).contains("hush");
-    assert!(!reveals_password && !dir.path().join("ran").exists());
+    assert!(!(out + &err).contains("hush"));
 }

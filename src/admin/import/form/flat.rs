@@ -33,16 +33,19 @@ const PROD_PROFILE_PREFIX: &str = "%prod.";
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     contents.count_towards_limits(text.lines().count())?;
     let variables = parse_variables(text, line);
-    let mut properties = properties::parse(text, line);
+    let properties = properties::parse(text, line);
+    let container_image = None;
+    // Every variable is also a line of a properties file. The text is an environment if more than
+    // half of its entries are variables.
+    if variables.len() * 2 > properties.len() {
+        return add_if_recognized(contents, &variables, container_image);
+    }
+
+    let mut properties = properties.into_iter().collect::<Result<Vec<_>, _>>()?;
     // Debezium Server runs with the Quarkus profile `prod`, whose entries override the plain ones.
     // They are sorted to the end, because the last value of a repeated option wins.
     properties.sort_by_key(|entry| entry.path.starts_with(PROD_PROFILE_PREFIX));
-    // Every variable also parses as a property. The text is an environment if more than half of its
-    // entries are variables.
-    let is_environment = variables.len() * 2 > properties.len();
-    let entries = if is_environment { &variables } else { &properties };
-    let container_image = None;
-    add_if_recognized(contents, entries, container_image)
+    add_if_recognized(contents, &properties, container_image)
 }
 
 /// Adds `entries` to `contents` if they configure a connector, a Debezium Server or a worker.

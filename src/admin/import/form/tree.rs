@@ -2,8 +2,8 @@
 //! import`.
 //!
 //! Any node can be a connector, a container's environment, or a string that embeds another format,
-//! such as a script. An environment variable is represented as a `Scalar`, whose `path` is the
-//! variable's name.
+//! such as Java properties. An environment variable is represented as a `Scalar`, whose `path` is
+//! the variable's name.
 
 use super::{FileContents, NO_LOCATION, flat, resource};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
@@ -132,7 +132,7 @@ impl DocumentVisitor<'_> {
 }
 
 /// Whether a list item only sets a variable, and so need not be searched further. This is false for
-/// an item with a line break or a quote, which could also embed a script or JSON.
+/// an item with a line break or a quote, which could also embed properties or JSON.
 fn is_assignment(item: &Tree) -> bool {
     item.text().is_some_and(|text| !text.contains(['\n', '"']))
         && variable_from_list_item(item).is_some()

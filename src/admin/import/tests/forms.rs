@@ -42,7 +42,6 @@ fn every_file_format_gives_the_same_configuration() {
     let variables = |line: &dyn Fn(String, &str) -> String| {
         format_base_options_with(&[], "\n", |name, value| line(variable(name), value))
     };
-    let script = format!("curl -X POST host/connectors \\\n  --data-raw '{named}' # it's sent\n");
     let (_, connector_class) = BASE_OPTIONS[0];
 
     let forms = [
@@ -52,24 +51,11 @@ fn every_file_format_gives_the_same_configuration() {
         format!("[{named}] // one\n{named}"),
         format!("// The shop.\n{named}").replace('\n', "\r"),
         format!("[{named},\n]"),
-        // Shell scripts can use quotes, here-documents and variables.
-        script.clone(),
-        format!("#!/bin/sh\ncurl -d\"{}\" host", named.replace('"', "\\\"")),
-        format!("curl -d @- host/connectors/shop/config <<-'END'\n{json}\n\tEND\necho 'done'"),
-        format!("C=$(cat <<E\n{named}\nE\n)\nwget --post-data=\"$C\" host"),
-        format!("C='{json}'\ncurl -d \"{{\\\"name\\\": \\\"shop\\\", \\\"config\\\": $C}}\" host"),
-        format!("curl -d $'{}' host", named.replace('\n', "\\n")),
-        // These are a Markdown file and an `.http` file.
-        format!("# Setup\n\nRun:\n\n```sh\n{script}```\n"),
-        format!("### Create\nPOST http://host/connectors\nAccept: */*\n\n{named}\n###\nGET /"),
-        // These are Kubernetes manifests and a Compose file.
+        // These are Kubernetes manifests.
         format!("kind: Secret\ndata: !Ref x\n---\n{strimzi}\n---\n"),
         format!("kind: List\nitems:\n  -\n{}", indented(&strimzi, 4)),
         format!("kind: ConfigMap\ndata:\n  c.properties: |\n{}", indented(&properties, 4)),
-        format!(
-            "services:\n  init:\n    command:\n      - -c\n      - |\n{}",
-            indented(&script, 8)
-        ),
+        format!("kind: ConfigMap\ndata:\n  c.json: |\n{}", indented(&named, 4)),
         // The options come from a YAML merge key, and the map's own `plugin.name` must override
         // the merged one. The anchor `x` therefore has a wrong `plugin.name`. It also has
         // `name: shop` in place of the class, so that it is not a connector itself.
@@ -80,12 +66,8 @@ fn every_file_format_gives_the_same_configuration() {
                 .replace(connector_class, "shop")
                 .replace("  plugin.name: pgoutput\n", "")
         ),
-        // Debezium Server's variables can be set by a shell, Docker, Compose or Kubernetes.
+        // Debezium Server's variables can be set by a `.env` file, Compose or Kubernetes.
         variables(&|name, value| format!("export {name}=\"{value}\"")),
-        format!(
-            "docker run \\\n{}\n debezium/server",
-            variables(&|name, value| format!("-e {name}={value} \\"))
-        ),
         format!(
             "services:\n  a:\n    environment:\n{}",
             variables(&|name, value| format!("      - {name}={value}"))
@@ -93,13 +75,6 @@ fn every_file_format_gives_the_same_configuration() {
         format!(
             "env:\n{}",
             variables(&|name, value| format!("  - {{name: {name}, value: {value}}}"))
-        ),
-        // This is a ksqlDB statement.
-        format!(
-            "-- Orders\ncreate source connector `shop` with (\n{}\n);",
-            format_base_options_with(&[], ", -- x\n", |name, value| format!(
-                "\"{name}\" = '{value}'"
-            ))
         ),
     ];
 
@@ -113,21 +88,32 @@ fn every_file_format_gives_the_same_configuration() {
 }
 
 #[test]
-fn script_variables_are_substituted_only_if_their_value_is_certain() {
-    for (preceding_commands, value, expected) in [
-        ("", "$host", "${env:host}"),
-        ("H=a", "${H}.b", "a.b"),
-        ("H=\"${H:-a}\"", "$H", "${env:H:-a}"),
-        ("if x; then H=a; else H=b; fi", "$H", "${env:H}"),
-        ("H=$(hostname)", "$H", "${env:H}"),
-        ("H=a", "\\${H}", "${H}"),
-        // `${shell}` is the placeholder for a value that only running the script would give.
-        ("", "$(rm x)", "${shell}"),
+fn the_error_for_another_form_names_the_readable_ones_and_the_export_command() {
+    let json = connector_json(&[]);
+    let exports = format_base_options_with(&[], "\n", |name, value| {
+        format!("export {}={value}", variable(name))
+    });
+    for text in [
+        format!("#!/bin/sh\n{exports}\n./run.sh"),
+        format!("HOST=connect\ncurl -d '{json}' $HOST/connectors"),
+        "#!/bin/sh\ncurl -d @c.json host/connectors".to_owned(),
+        format!("# Setup\n\nRegister the connector:\n\n```json\n{json}\n```\n"),
+        format!("POST http://host/connectors\n\n{json}"),
+        "CREATE SOURCE CONNECTOR a WITH ('connector.class' = 'PostgresConnector');".to_owned(),
+        "class A {\n  put(\"connector.class\", x);\n}".to_owned(),
     ] {
-        let json = connector_json(&[("slot.name", "X")]).replace("\"X\"", &format!("\"{value}\""));
-        let script = format!("#!/bin/sh\n{preceding_commands}\ncurl -d @- host <<E\n{json}\nE\n");
-        assert_eq!(parsed_option(&script, "slot.name"), expected, "{preceding_commands} {value}");
+        let error = import_error(&text);
+        assert_contains(&error, "reads only JSON, YAML, Java properties and files of environment");
+        assert_contains(&error, "`curl HOST:8083/connectors/NAME`");
     }
+}
+
+#[test]
+fn a_backslash_in_an_environment_file_is_not_an_escape() {
+    let text = format_base_options_with(&[("slot.name", r"a\user")], "\n", |name, value| {
+        format!("{}={value}", variable(name))
+    });
+    assert_eq!(parsed_option(&text, "slot.name"), r"a\user");
 }
 
 #[test]
@@ -183,30 +169,26 @@ fn one_of_several_connectors_must_be_chosen() {
     assert_contains(&chosen("c").unwrap_err().to_string(), "no connector `c`");
 
     // The JSON list around `b` is never closed, which leaves `a` as the only outbox connector. The
-    // error is on the last line, 23, because the sink takes 1 line, and `a` and `b` take 11
-    // each: the nine base options, and their own two.
-    let imported =
-        import_text(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), NO_FILE).unwrap();
+    // error is on the last line, 27, because the keys take 4 lines and the sink 1, and `a` and `b`
+    // take 11 each: the nine base options, and their own two.
+    let [sink, a, b] = [sink, &a, &format!("[{b},")].map(|json| indented(json, 4));
+    let config_map = format!("data:\n  sink: |-\n{sink}  a: |-\n{a}  b: |-\n{b}");
+    let imported = import_text(&config_map, NO_FILE).unwrap();
     assert_contains(&imported.summary.to_string(), "`a` was imported");
-    assert_contains(&imported.summary.to_string(), "was skipped: 23:");
+    assert_contains(&imported.summary.to_string(), "was skipped: 27:");
 }
 
 #[test]
 fn the_error_for_a_file_without_a_connector_names_the_cause() {
     for (text, cause) in [
         ("", "is empty"),
-        (
-            "#!/bin/sh\ncurl -d @c.json host/connectors",
-            "2:1: the script reads the connector from `c.json`",
-        ),
-        ("#!/bin/sh\n\ncurl -d '{\"connector.class\": 1 2}'", "3:23: not valid JSON"),
+        ("\n{\"connector.class\": 1 2}", "2:23: not valid JSON"),
+        ("connector.class=x\nslot.name=a\\user", "2:1: `\\u` must be followed by"),
         ("[\"orders\"]", "names or states, but no options"),
         ("{\"error_code\": 404}", "error response"),
         ("spec:\n  {{- if .Values.a }}\n  class: x\n", "helm template"),
-        ("class A {\n  put(\"connector.class\", x);\n}", "source code"),
         ("; connector.class=x", "commented out"),
         ("key.converter=a.B", "pass it to `--worker`"),
-        ("CREATE SOURCE CONNECTOR a WITH (\n'a' 'b')", "2:1: not a valid ksqlDB statement"),
     ] {
         assert_contains(&import_error(text), cause);
     }
@@ -227,18 +209,14 @@ fn a_quoted_value_in_a_properties_file_is_named_as_the_cause() {
 
 #[test]
 fn input_that_exceeds_a_size_limit_is_rejected() {
-    // Each variable is twice as long as the previous one.
-    let doubling: String = (1..60).map(|n| format!("V{n}=$V{0}$V{0}\n", n - 1)).collect();
     let options: String = (0..1001).map(|n| format!("o{n}=1\n")).collect();
     // This pattern matches 2^26 table names.
     let tables = format!("s.t{}", "(a|b)".repeat(26));
     let deeply_embedded =
-        (0..6).fold(connector_json(&[]), |inner, _| format!("script: |\n{}", indented(&inner, 2)));
+        (0..6).fold(connector_json(&[]), |inner, _| format!("inner: |\n{}", indented(&inner, 2)));
     for (text, limit) in [
         (deeply_embedded, "more than 5 levels"),
         (format!("[{}1]", "1,".repeat(200_000)), "00000 values"),
-        (format!("#!/bin/sh\nV0=x\n{doubling}"), "too complex"),
-        (format!("#!/bin/sh\n{}", "$(".repeat(100_000)), "too complex"),
         (format!("connector.class=x\n{options}"), "1000 options"),
         (format!("[{}1]", r#"{"connector.class": "x"},"#.repeat(1001)), "1000 connectors"),
         (connector_json(&[("table.include.list", &tables)]), "4096 names"),
