@@ -71,7 +71,7 @@ mod listing;
 
 pub use claim::{EPOCH_LOST, EpochClaim};
 pub use copy_filter::CopyFilter;
-pub use erasure::erase;
+pub use erasure::{ERASED_ID_CODE, erase};
 pub use expiry::ExpiredSkips;
 pub use fallbacks::CopyRemoval;
 pub use inquiry::{UndeliveredSummary, blocking_event, undelivered_before, waiting_shapes};

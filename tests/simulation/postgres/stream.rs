@@ -392,7 +392,7 @@ impl Stream {
 
         // After a backfill, the slot may repeat its events. `Change::Overlap` tells the core
         // whether this event is one of them.
-        if let Some(change) = self.progress.on_insert(oid, event, transaction.commit_lsn) {
+        if let Some(change) = self.progress.on_insert(oid, event, transaction) {
             let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
             world.coverage.record_if(Reached::Overlap, is_backfilled);
             world.print(("streamed", id, transaction.commit_lsn, is_backfilled));

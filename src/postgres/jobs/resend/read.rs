@@ -75,7 +75,7 @@ impl ResendTable {
                 return Err(Failure::definite("reading events to resend: unexpected query result"));
             };
             found.entry((listed.key, listed.id.clone())).or_default().push(ReadRow {
-                stored_state: stored.state_of(&row.event),
+                stored_state: stored.state_of(&row.event, Some(row.xid)),
                 event: row.event,
                 xid: row.xid,
                 place,

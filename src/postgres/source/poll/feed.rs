@@ -77,10 +77,14 @@ impl Feed {
         session: &SqlSession,
         table: &Arc<Table>,
         mut rows: Vec<PolledRow>,
-        stored_copies: Option<&mut CopyFilter>,
+        mut stored_copies: Option<&mut CopyFilter>,
     ) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
+        }
+        if let Some(stored_copies) = &mut stored_copies {
+            let slot = &self.ledger.owner.claim.slot;
+            stored_copies.refuse_ambiguous_rows(session, slot, table, &rows).await?;
         }
 
         let window = self.window.clone();
@@ -105,6 +109,7 @@ impl Feed {
         let rows_to_mark = self.rows_to_mark(table, &mut rows);
         if let Some(stored_copies) = stored_copies {
             let ordering = table.ordering();
+            rows.retain(|row| !stored_copies.is_erased(row));
             rows.retain(|row| stored_copies.should_send(&row.event, &ordering));
         }
         // If a slot may stream these events again, their digests let the next session suppress the

@@ -18,6 +18,7 @@ use crate::config::SourceMode;
 use crate::outbox::MISSING_COLUMN_CODE;
 use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
 use crate::postgres::state::{Repair, Source, State, TablePlan};
+use crate::postgres::store::parked::ERASED_ID_CODE;
 use crate::postgres::store::relay_row::relays;
 use crate::postgres::store::shards;
 use crate::postgres::table::page::CHANGED;
@@ -182,9 +183,10 @@ impl Poller {
         }
 
         let polled = self.tables.entry(table.oid);
-        // One table must not stop the others if it only matches a pattern, or if a migration has
-        // removed one of its columns.
-        let may_halt = table.is_named && failure.error_code() != Some(MISSING_COLUMN_CODE);
+        // One table must not stop the others if it only matches a pattern, if a migration has
+        // removed one of its columns, or if one of its rows awaits an operator's decision.
+        let may_halt = table.is_named
+            && !matches!(failure.error_code(), Some(MISSING_COLUMN_CODE | ERASED_ID_CODE));
         match polled.on_failed_read(&failure, may_halt, Instant::now()) {
             AfterFailedRead::Retry => return Ok(()),
             AfterFailedRead::Halt => return Err(failure),

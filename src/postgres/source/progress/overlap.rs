@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 
-use crate::outbox::OutboxEvent;
+use crate::outbox::{OutboxEvent, Transaction};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::state::{GapStage, TableEntry};
 use crate::postgres::store::parked::RowStates;
@@ -87,14 +87,16 @@ impl BackfillOverlap {
         }
     }
 
-    pub(super) fn contains(&self, event: &OutboxEvent) -> bool {
-        self.settled.contains(event) || self.discarded.contains(event) || self.is_erased(event)
+    pub(super) fn contains(&self, event: &OutboxEvent, transaction: &Transaction) -> bool {
+        self.settled.contains(event)
+            || self.discarded.contains(event)
+            || self.is_erased(event, transaction)
     }
 
-    fn is_erased(&self, event: &OutboxEvent) -> bool {
+    fn is_erased(&self, event: &OutboxEvent, transaction: &Transaction) -> bool {
         self.erased.iter().any(|(name, events)| {
             (&name.schema, &name.table) == (&event.shape.schema, &event.shape.table)
-                && events.state_of(event).is_some()
+                && events.has_streamed(event, transaction)
         })
     }
 
@@ -105,15 +107,19 @@ impl BackfillOverlap {
     /// It would not suffice to test whether the backfill's snapshot saw the event's transaction.
     /// The row may have been deleted before the backfill reached it, so only a digest proves
     /// that the event was settled.
-    pub(super) fn classify(&mut self, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {
-        if commit_lsn >= self.until {
+    pub(super) fn classify(
+        &mut self,
+        event: OutboxEvent,
+        transaction: &Transaction,
+    ) -> Option<Change> {
+        if transaction.commit_lsn >= self.until {
             if self.until != Lsn::ZERO {
                 // The overlap has ended, so free its digests.
                 *self = Self::default();
             }
             return Some(Change::Event(event));
         }
-        if self.is_erased(&event) {
+        if self.is_erased(&event, transaction) {
             self.settled.remove_event(&event);
             return None;
         }

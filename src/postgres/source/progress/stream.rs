@@ -187,7 +187,7 @@ impl StreamState {
         // the key may already have been rewound after an earlier backfill.
         let may_be_sent = !self.permit.gated_relations.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
-            && (backfill.is_nested || !self.overlap.contains(event));
+            && (backfill.is_nested || !self.overlap.contains(event, transaction));
         may_be_sent.then_some((backfill.oid, stage))
     }
 
@@ -242,7 +242,7 @@ impl StreamState {
         &mut self,
         relation: u32,
         mut event: OutboxEvent,
-        commit_lsn: Lsn,
+        transaction: &Transaction,
     ) -> Option<Change> {
         if self.permit.watched.contains(&relation) {
             self.reader_progress.watched_digests.push(digest(&event));
@@ -250,7 +250,7 @@ impl StreamState {
         if self.permit.held_relations.contains(&relation) {
             self.held_shapes.mark(relation, &mut event);
         }
-        self.overlap.classify(event, commit_lsn)
+        self.overlap.classify(event, transaction)
     }
 
     /// Returns the next idle position for the relay, up to the point at which a check has verified

@@ -11,8 +11,12 @@
 use std::collections::{HashMap, HashSet};
 
 use super::RowStates;
+use super::erasure::ambiguous_row_failure;
 use crate::outbox::OutboxEvent;
-use crate::postgres::table::{Digests, digest};
+use crate::postgres::client::SqlSession;
+use crate::postgres::table::page::PolledRow;
+use crate::postgres::table::{Digests, Table, digest};
+use crate::primitives::failure::Failure;
 use crate::relay::parked::{ParkedEvent, ParkedState};
 use crate::routing::{KeyExtractor, ordering_hash};
 
@@ -84,10 +88,39 @@ impl CopyFilter {
         self.always_omitted.distinct_count() == 0 && self.parked.distinct_count() == 0
     }
 
-    /// Records that the read has reached `row`, and returns whether to send it. `ordering` finds
-    /// the row's ordering key.
+    /// Fails if one of `rows` may be either a new row or an erased event's, because it can then be
+    /// neither sent nor omitted. `slot` names the relay.
+    pub async fn refuse_ambiguous_rows(
+        &mut self,
+        session: &SqlSession,
+        slot: &str,
+        table: &Table,
+        rows: &[PolledRow],
+    ) -> Result<(), Failure> {
+        let find_ambiguous = |erased: &RowStates| {
+            rows.iter().find_map(|row| erased.ambiguous_erasure(&row.event, row.xid))
+        };
+        if find_ambiguous(&self.erased).is_none() {
+            return Ok(());
+        }
+        // An operator may have released the row since the events were read, or retention may have
+        // deleted the event.
+        self.erased = RowStates::of_erased_events(session, slot, table).await?;
+        match find_ambiguous(&self.erased) {
+            Some(place) => Err(ambiguous_row_failure(slot, table, place)),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether `row` is that of an erased event, and so must not be sent.
+    pub fn is_erased(&self, row: &PolledRow) -> bool {
+        self.erased.state_of(&row.event, Some(row.xid)).is_some()
+    }
+
+    /// Records that the read has reached `row`, which is not [erased](Self::is_erased), and returns
+    /// whether to send it. `ordering` finds the row's ordering key.
     pub fn should_send(&mut self, row: &OutboxEvent, ordering: &KeyExtractor) -> bool {
-        if self.always_omitted.remove_event(row) || self.erased.state_of(row).is_some() {
+        if self.always_omitted.remove_event(row) {
             return false;
         }
         if self.parked.distinct_count() == 0 {

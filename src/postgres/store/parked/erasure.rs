@@ -9,15 +9,22 @@
 //! - The column `class` has a *mark*: the word `erased`, and a hash of the ID and the aggregate ID.
 //!   An ID may be unique only within its aggregate, so without that hash a backfill could omit the
 //!   event of another aggregate.
+//! - The column `code` is [`ROW_DELETED`] once the outbox row is known to be gone. Even without a
+//!   creation time, a row with the same IDs is then known to be a new one.
+//!
+//! No hash of the payload stays, because a payload with few possible values could be guessed from
+//! it.
 
 use postgres_protocol::escape::escape_identifier;
 use ring::digest::{Context, SHA256};
 use serde_json::{Value, json};
 use tokio_postgres::types::ToSql;
+use tracing::warn;
 
 use super::EpochClaim;
 use super::operator::{FilterParameters, check_unambiguous};
-use super::outbox_row::{VALUE_ENCODING_SQL, escaped_forms_sql, stored_id_sql};
+use super::outbox_row::{VALUE_ENCODING_SQL, escaped_forms_sql, stored_id_sql, stored_ids_sql};
+use super::row_states::belongs_to_table_sql;
 use super::shapes::StoredShapes;
 use super::stored::{
     COLUMNS, ColumnReader, ERASED_CLASS, IS_ERASED, ROW_OVERHEAD_BYTES, StoredEvent,
@@ -26,7 +33,7 @@ use super::value_row::delete_orphaned_values;
 use super::write::queue_hash_sql;
 use crate::config::PostgresConfig;
 use crate::outbox::{Place, Role, RoleSource, Shape};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
@@ -36,6 +43,12 @@ const ERROR_CONTEXT: &str = "erasing parked events";
 
 /// How many bytes of the hash a mark has.
 const HASH_BYTES: usize = 8;
+
+/// The column `code` of an erased event whose outbox row has left its table.
+pub(super) const ROW_DELETED: &str = "row_deleted";
+
+/// The failure code of a read that cannot tell whether a row is an erased event's.
+pub const ERASED_ID_CODE: &str = "erased_id";
 
 /// Skips and erases the events that match `filter`, in whatever state, and returns their places.
 /// Those that are erased already do not count.
@@ -86,7 +99,64 @@ pub async fn erase(
     // The events no longer refer to their value rows. If this step fails, the next request or
     // session repeats it.
     delete_orphaned_values(session, claim).await?;
+
+    // A locked table must not fail the erasure. Without the record, a reused ID only makes its
+    // table wait for an operator.
+    let names = claim.tables_where(session, IS_ERASED).await?;
+    for table in claim.catalog.tables.values() {
+        if names.contains(&table.name)
+            && table.may_select()
+            && let Err(failure) = record_deleted_rows(session, &claim.slot, table).await
+        {
+            warn!(table = %table.name, %failure, "cannot check whether the rows of erased events are deleted");
+        }
+    }
     Ok(places)
+}
+
+/// Sets [`ROW_DELETED`] for each erased event that has no row in `table`.
+async fn record_deleted_rows(
+    session: &SqlSession,
+    slot: &str,
+    table: &Table,
+) -> Result<(), Failure> {
+    let may_have_row =
+        format!("{} AND {IS_ERASED} AND code IS NULL", belongs_to_table_sql(slot, table));
+    // With the IDs as constants, the server can look up the rows in an index.
+    let ids_query = stored_ids_sql(table, &may_have_row);
+    let rows = session.query_text_rows(ERROR_CONTEXT, Limits::INHERITED, &ids_query).await?;
+    let ids = Vec::from_iter(rows.iter().filter_map(|row| row.get(0)).map(str::to_owned));
+
+    // The commit need not wait for a standby, because losing the record sends and loses nothing.
+    let sql = format!(
+        "SET LOCAL synchronous_commit = local;
+         WITH with_row AS MATERIALIZED ({})
+         UPDATE pgoutbox.parked SET code = '{ROW_DELETED}'
+         WHERE {may_have_row} AND {} AND ctid NOT IN (SELECT location FROM with_row)",
+        erased_copies_sql(slot, table, &table.name, &table.id_in_sql(&ids)),
+        table.has_same_oid_sql()
+    );
+    session.execute(ERROR_CONTEXT, Limits::PAGE, &sql).await
+}
+
+/// Explains that a row of `table` may be a new one, or that of the erased event at `place`. The
+/// text has no ID, because it is shown without the token too.
+pub(super) fn ambiguous_row_failure(slot: &str, table: &Table, place: Place) -> Failure {
+    let is_event = format!(
+        "slot = {} AND commit_lsn = '{}' AND ordinal = {} AND fate = 'skipped'",
+        literal(slot),
+        place.commit_lsn,
+        place.ordinal
+    );
+    let message = format!(
+        "a row of `{}` has the ID of an erased event, and no creation time shows whether it is new",
+        table.name
+    );
+    Failure::fixable(message).code(ERASED_ID_CODE).fix(format!(
+        "find the ID with `SELECT id FROM pgoutbox.parked WHERE {is_event}`; if the row is the \
+         erased event's, delete it, and if it is new, release it with \
+         `UPDATE pgoutbox.parked SET code = '{ROW_DELETED}' WHERE {is_event}`"
+    ))
 }
 
 /// Returns a JSON array with each distinct table and list of columns among the selected events. An
@@ -167,7 +237,11 @@ pub(super) fn erased_copies_sql(
         RoleSource::Literal(_) | RoleSource::Null | RoleSource::Missing => None,
     };
     let aggregate_id = aggregate_column.map_or("NULL::bytea".to_owned(), |column| {
-        format!("convert_to(concat({}), {VALUE_ENCODING_SQL})", escape_identifier(&column.name))
+        // `concat` alone would turn NULL, which matches any mark, into an empty text.
+        let column = escape_identifier(&column.name);
+        format!(
+            "CASE num_nulls({column}) WHEN 0 THEN convert_to(concat({column}), {VALUE_ENCODING_SQL}) END"
+        )
     });
     format!(
         "WITH erased AS MATERIALIZED (

@@ -4,17 +4,18 @@
 //!
 //! An ID alone does not identify a row. It may be unique only within its aggregate, and a truncated
 //! table can use it again. The aggregate ID and the creation time must therefore agree too, unless
-//! the row or the stored event lacks them.
+//! the row or the stored event lacks them. For an erased event, a missing time does not count as
+//! agreement, because that would silently lose a new row. [`Erasure`] then decides.
 
 use std::collections::HashMap;
 
 use tokio_postgres::SimpleQueryRow;
 
-use super::erasure::may_have_aggregate;
+use super::erasure::{ROW_DELETED, may_have_aggregate};
 use super::outbox_row::{escaped_forms_sql, stored_ids_sql};
 use super::stored::IS_ERASED;
 use super::text::{TextEncoding, unescape};
-use crate::outbox::{OutboxEvent, Role, time_micros};
+use crate::outbox::{OutboxEvent, Place, Role, Transaction, time_micros, types};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::postgres::table::Table;
@@ -33,6 +34,84 @@ struct StoredRow {
     aggregate: StoredAggregate,
     created: Option<Timestamp>,
     state: ParkedState,
+    /// This is `None` unless the event is erased.
+    erasure: Option<Erasure>,
+}
+
+/// What identifies the row of an erased event if their creation times cannot be compared.
+#[derive(Clone, Debug)]
+struct Erasure {
+    place: Place,
+    erased_at: Timestamp,
+    /// The ID of the transaction that wrote the row. An update, a rewrite or a restore can give
+    /// the row another, so a difference proves nothing.
+    xid: u32,
+    /// The creation time, under whatever column name it is stored. The table's present time column
+    /// may be another one, so a difference proves nothing here either.
+    former_time: Option<Timestamp>,
+    /// Whether the row is known to have left its table.
+    is_row_deleted: bool,
+}
+
+/// Where a row comes from.
+#[derive(Clone, Copy)]
+enum Origin {
+    /// A read of its table, with the ID of the transaction that wrote it, if that was read.
+    Table { xid: Option<u32> },
+    /// The slot, with the time at which its insert was committed.
+    Stream { committed_at: Timestamp },
+}
+
+/// Whether a row is that of a stored event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Same,
+    Different,
+    Ambiguous,
+}
+
+impl StoredRow {
+    /// Compares this event with a row that has its ID.
+    fn compare(&self, row: &OutboxEvent, origin: Origin) -> Verdict {
+        if !self.aggregate.may_be(row.text(Role::AggregateId)) {
+            return Verdict::Different;
+        }
+        match (self.created.zip(row.receipt_time()), &self.erasure) {
+            (Some((old, new)), _) if may_round_to(old, new) => Verdict::Same,
+            (Some(_), _) => Verdict::Different,
+            (None, Some(erasure)) => erasure.compare(row, origin),
+            (None, None) => Verdict::Same,
+        }
+    }
+}
+
+impl Erasure {
+    /// Parses the columns of [`erasure_columns_sql`], which start at the index `first`.
+    fn parse(row: &SimpleQueryRow, first: usize) -> Option<Self> {
+        let former_time = row.get(first + 3).and_then(|text| time_micros(text.as_bytes()));
+        Some(Self {
+            place: row.get(first)?.parse().ok()?,
+            erased_at: Timestamp::from_micros(row.get(first + 1)?.parse().ok()?),
+            xid: row.get(first + 2)?.parse().ok()?,
+            former_time: former_time.map(Timestamp::from_micros),
+            is_row_deleted: row.get(first + 4) == Some(ROW_DELETED),
+        })
+    }
+
+    fn compare(&self, row: &OutboxEvent, origin: Origin) -> Verdict {
+        let times = self.former_time.zip(row.receipt_time());
+        if times.is_some_and(|(old, new)| may_round_to(old, new)) {
+            return Verdict::Same;
+        }
+        match origin {
+            // The slot has the insert even of a deleted row.
+            Origin::Stream { committed_at } if committed_at <= self.erased_at => Verdict::Same,
+            Origin::Stream { .. } => Verdict::Different,
+            Origin::Table { xid } if xid == Some(self.xid) => Verdict::Same,
+            Origin::Table { .. } if self.is_row_deleted => Verdict::Different,
+            Origin::Table { .. } => Verdict::Ambiguous,
+        }
+    }
 }
 
 /// What a stored event has of its aggregate ID.
@@ -101,8 +180,9 @@ impl RowStates {
         let created = time_column.map_or("NULL".to_owned(), |it| stored_value_sql(&it.name));
         let id_value = stored_value_sql(&table.id_column);
         let sql = format!(
-            "SELECT id, aggregate_id, {created}, fate, CASE WHEN {IS_ERASED} THEN class END, {id_value}, is_escaped
+            "SELECT id, aggregate_id, {created}, fate, CASE WHEN {IS_ERASED} THEN class END, {id_value}, is_escaped, {}
              FROM pgoutbox.parked WHERE {} AND {condition}",
+            erasure_columns_sql(),
             belongs_to_table_sql(slot, table)
         );
 
@@ -128,7 +208,9 @@ impl RowStates {
                 None => StoredAggregate::Id(row.get(1).map(unescape)),
             };
             let created = created.map(Timestamp::from_micros);
-            states.0.entry(row_id).or_default().push(StoredRow { aggregate, created, state });
+            let erasure = row.get(4).and_then(|_mark| Erasure::parse(row, /* first */ 7));
+            let stored = StoredRow { aggregate, created, state, erasure };
+            states.0.entry(row_id).or_default().push(stored);
             Ok(())
         };
         session
@@ -141,20 +223,54 @@ impl RowStates {
         self.0.is_empty()
     }
 
-    /// Returns the state in which the row of `event` is stored, or `None` if it is not stored. If
-    /// it is stored several times, a skipped or dead event prevails.
-    pub fn state_of(&self, event: &OutboxEvent) -> Option<ParkedState> {
-        let with_same_id = self.0.get(event.text(Role::Id)?)?;
-        let is_same_row = |stored: &&StoredRow| {
-            stored.aggregate.may_be(event.text(Role::AggregateId))
-                && stored
-                    .created
-                    .zip(event.receipt_time())
-                    .is_none_or(|(old, new)| may_round_to(old, new))
-        };
-        let states = with_same_id.iter().filter(is_same_row).map(|stored| stored.state);
+    /// Returns the state in which a row from the table is or may be stored, or `None` if it is not
+    /// stored. If it is stored several times, a skipped or dead event prevails. `xid` is the
+    /// transaction that wrote the row, if that was read.
+    pub fn state_of(&self, row: &OutboxEvent, xid: Option<u32>) -> Option<ParkedState> {
+        let may_be_same =
+            |stored: &&StoredRow| stored.compare(row, Origin::Table { xid }) != Verdict::Different;
+        let states = self.with_id_of(row).iter().filter(may_be_same).map(|stored| stored.state);
         states.max_by_key(|state| state.is_set_aside())
     }
+
+    /// Whether a row that the slot streams in `transaction` is stored.
+    pub fn has_streamed(&self, row: &OutboxEvent, transaction: &Transaction) -> bool {
+        let committed_at = Timestamp::from_micros(transaction.commit_time_micros);
+        let origin = Origin::Stream { committed_at };
+        self.with_id_of(row).iter().any(|stored| stored.compare(row, origin) == Verdict::Same)
+    }
+
+    /// Returns the place of an erased event, if nothing shows whether a row from the table is that
+    /// event's or a new one. `xid` is the transaction that wrote the row.
+    pub(super) fn ambiguous_erasure(&self, row: &OutboxEvent, xid: u32) -> Option<Place> {
+        let mut ambiguous = None;
+        for stored in self.with_id_of(row) {
+            match stored.compare(row, Origin::Table { xid: Some(xid) }) {
+                Verdict::Same => return None,
+                Verdict::Different => {}
+                Verdict::Ambiguous => ambiguous = stored.erasure.as_ref().map(|it| it.place),
+            }
+        }
+        ambiguous
+    }
+
+    fn with_id_of(&self, row: &OutboxEvent) -> &[StoredRow] {
+        let stored = row.text(Role::Id).and_then(|id| self.0.get(id));
+        stored.map_or(&[], Vec::as_slice)
+    }
+}
+
+/// Returns the select list for [`Erasure::parse`]. An erased event keeps only its ID and its
+/// creation time, so the time is found by its type.
+fn erasure_columns_sql() -> String {
+    let value_of_type =
+        |oid: u32| format!("column_values[array_position(column_types, {oid}::bigint)]");
+    format!(
+        "concat(commit_lsn, ':', ordinal), (extract(epoch FROM skipped_at) * 1000000)::bigint, xid,
+         coalesce({}, {}), code",
+        value_of_type(types::TIMESTAMPTZ),
+        value_of_type(types::TIMESTAMP)
+    )
 }
 
 /// Returns the SQL condition for the rows of `table` that have the ID of a skipped or dead event.
@@ -171,7 +287,7 @@ pub fn has_set_aside_id_sql(slot: &str, table: &Table) -> String {
 }
 
 /// Returns the SQL condition for the events that the relay with this `slot` has stored for `table`.
-fn belongs_to_table_sql(slot: &str, table: &Table) -> String {
+pub(super) fn belongs_to_table_sql(slot: &str, table: &Table) -> String {
     format!(
         "slot = {} AND table_schema IN ({}) AND table_name IN ({})",
         literal(slot),

@@ -8,12 +8,18 @@ use super::fixture::{
     expect_first_deliveries,
 };
 use super::parked::EARLIEST_SNAPSHOT;
-use crate::support::{Relay, list_parked, run_parked, run_parked_ok, wait_until};
+use crate::support::{Relay, code_spans, list_parked, run_parked, run_parked_ok, wait_until};
 
 scenarios!(
     an_erasure_leaves_no_value_and_cannot_be_undone,
     a_backfill_omits_an_erased_event_but_no_other_with_its_id,
     the_slot_does_not_repeat_an_erased_event_of_a_backfill,
+    polling_sends_a_new_row_with_an_erased_id_and_no_creation_time,
+    a_backfill_sends_a_new_row_with_an_erased_id_after_the_time_column_is_renamed,
+    the_slot_sends_a_new_row_with_an_erased_id_after_a_backfill,
+    an_erased_row_without_a_creation_time_is_omitted,
+    a_blanked_erased_row_is_omitted_after_the_time_column_is_renamed,
+    a_row_that_may_be_erased_waits_until_an_operator_releases_it,
     an_erased_event_stays_skipped_in_a_restored_and_renamed_table,
     retention_deletes_skipped_events_with_their_rows,
     a_skipped_event_stays_stored_while_the_slot_can_replay_it,
@@ -22,7 +28,50 @@ scenarios!(
 const ERASE_ALL: [&str; 4] = ["erase", "--all", "--reason", "a test"];
 const SKIP_ALL: [&str; 4] = ["skip", "--all", "--reason", "a test"];
 
+/// Gives every new row the same ID. It also drops the `xid` column, so that an update changes the
+/// transaction that a row shows.
+const REUSE_ID: &str =
+    "ALTER TABLE outbox ALTER id SET DEFAULT '00000000-0000-0000-0000-000000000001', DROP xid";
+const DROP_TIME: &str = "ALTER TABLE outbox DROP created_at";
+const RENAME_TIME: &str = "ALTER TABLE outbox RENAME created_at TO inserted_at";
+
 impl Fixture {
+    /// Parks event 1, runs `sql`, erases the event, and stops the relay.
+    async fn erase_first_event_after(&self, sql: &str) {
+        self.admin_command(&["init"]);
+        let mut relay = self.start_unrouted().await;
+        self.park(1).await;
+        self.run_sql(sql).await;
+        run_parked_ok(&self.settings, &ERASE_ALL);
+        relay.terminate().await;
+    }
+
+    /// Inserts event `n` with an ID of its own.
+    async fn insert_with_new_id(&self, n: u32) {
+        self.run_sql(&format!(
+            "INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload)
+             VALUES (gen_random_uuid(), 'order', 'a', 'happened', '{n}')"
+        ))
+        .await;
+    }
+
+    /// Inserts event `n` in a gap, and requests the backfill that alone can find it.
+    async fn insert_for_backfill(&self, n: u32) {
+        self.run_sql(UNPUBLISH_OUTBOX).await;
+        self.insert_event(n).await;
+        self.run_sql(PUBLISH_OUTBOX).await;
+        self.admin_command(&["recover", "--from", EARLIEST_SNAPSHOT]);
+    }
+
+    /// Renames the creation time, and configures its new name.
+    async fn rename_time_column(&mut self) {
+        self.run_sql(RENAME_TIME).await;
+        self.run_sql("GRANT DELETE ON outbox TO $name").await;
+        let retention = json!({"keep": "30d", "column": "inserted_at"});
+        let table = json!({"table": "public.outbox", "retention": retention});
+        self.set_source_option("tables", json!([table]));
+    }
+
     /// Waits until `parked list` shows `count` events.
     async fn wait_for_listed(&self, count: usize) {
         wait_until("the parked events", async || {
@@ -131,6 +180,97 @@ async fn the_slot_does_not_repeat_an_erased_event_of_a_backfill(
     let relay = fixture.start_relay().await;
     fixture.wait_for_stored_state("NOT registry @? '$.tables.*.pin'").await;
     fixture.insert_event(2).await;
+    expect_first_deliveries(&relay, &[2]).await
+}
+
+async fn polling_sends_a_new_row_with_an_erased_id_and_no_creation_time(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql(DROP_TIME).await;
+    fixture.run_sql("ALTER TABLE outbox ALTER id SET DEFAULT md5('reused')::uuid").await;
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    let routes = json!([{"match": {"aggregate_type": "other"}, "sink": "out"}]);
+    let mut relay = Relay::streaming(&fixture.settings.clone().with("routes", routes)).await;
+    fixture.insert_event(1).await;
+    fixture.wait_for_listed(1).await;
+    fixture.run_sql("DELETE FROM outbox").await;
+    run_parked_ok(&fixture.settings, &ERASE_ALL);
+    relay.terminate().await;
+
+    fixture.insert_event(2).await;
+    fixture.insert_with_new_id(3).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
+}
+
+async fn a_backfill_sends_a_new_row_with_an_erased_id_after_the_time_column_is_renamed(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql(REUSE_ID).await;
+    fixture.erase_first_event_after("DELETE FROM outbox").await;
+    fixture.rename_time_column().await;
+
+    fixture.insert_for_backfill(2).await;
+    fixture.insert_with_new_id(3).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
+}
+
+/// Event 2 is deleted at once, so only the slot has it. The slot streams it in the overlap of the
+/// backfill.
+async fn the_slot_sends_a_new_row_with_an_erased_id_after_a_backfill(
+    fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql(&format!("{REUSE_ID}; {DROP_TIME}")).await;
+    fixture.erase_first_event_after("DELETE FROM outbox").await;
+
+    fixture.insert_event(2).await;
+    fixture.run_sql("DELETE FROM outbox").await;
+    fixture.admin_command(&["recover", "--from", EARLIEST_SNAPSHOT]);
+    let relay = fixture.start_relay().await;
+    fixture.wait_for_stored_state("NOT registry @? '$.tables.*.pin'").await;
+    fixture.insert_with_new_id(3).await;
+    expect_first_deliveries(&relay, &[2, 3]).await
+}
+
+async fn an_erased_row_without_a_creation_time_is_omitted(fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql(&format!("ALTER TABLE outbox DROP xid; {DROP_TIME}")).await;
+    fixture.erase_first_event_after("SELECT").await;
+
+    fixture.insert_for_backfill(2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+async fn a_blanked_erased_row_is_omitted_after_the_time_column_is_renamed(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql("ALTER TABLE outbox DROP xid").await;
+    fixture.erase_first_event_after("UPDATE outbox SET payload = '0'").await;
+    fixture.rename_time_column().await;
+
+    fixture.insert_for_backfill(2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+/// The row is replaced only after the erasure, so the relay cannot tell that from an update.
+async fn a_row_that_may_be_erased_waits_until_an_operator_releases_it(
+    fixture: Fixture,
+) -> ScenarioResult {
+    fixture.run_sql(&format!("{REUSE_ID}; {DROP_TIME}")).await;
+    fixture.erase_first_event_after("SELECT").await;
+    fixture.run_sql("DELETE FROM outbox").await;
+    fixture.insert_for_backfill(2).await;
+
+    let mut relay = Relay::start(&fixture.settings.clone().with_short_waits());
+    let warning = relay.wait_for_log(&["is suspended", "has the ID of an erased event"]).await;
+    expect_equal(&relay.printed().len(), &0)?;
+    let statement = |verb: &str| {
+        let mut spans = code_spans(&warning).into_iter();
+        spans.find(|span| span.starts_with(verb)).unwrap()
+    };
+    let erased_id = fixture.sql.value(&statement("SELECT")).await;
+    expect_equal(&erased_id, &fixture.sql.value("SELECT id FROM outbox").await)?;
+
+    fixture.run_sql(&statement("UPDATE")).await;
     expect_first_deliveries(&relay, &[2]).await
 }
 

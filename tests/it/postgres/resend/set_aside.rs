@@ -3,7 +3,9 @@
 
 use super::selection::resent_numbers;
 use super::{Fixture, assert_resend_exits};
-use crate::support::{Reader, Relay, Server, list_parked, run_parked_ok, skip_parked, wait_until};
+use crate::support::{
+    Reader, Relay, Server, Settings, list_parked, run_parked_ok, skip_parked, wait_until,
+};
 
 on_postgres!(
     a_resend_leaves_out_a_skipped_event,
@@ -11,6 +13,7 @@ on_postgres!(
     a_resend_leaves_out_an_erased_event,
     a_resend_leaves_out_a_dead_event,
     a_new_row_with_the_id_of_a_skipped_event_is_resent,
+    a_new_row_with_an_erased_id_and_no_creation_time_is_resent,
 );
 
 async fn a_resend_leaves_out_a_skipped_event(server: Server) {
@@ -73,6 +76,27 @@ async fn a_new_row_with_the_id_of_a_skipped_event_is_resent(server: Server) {
          VALUES ('{id}', 'order', 'a', 'happened', jsonb_build_object('n', 4))"
     );
     fixture.database.sql().run(&reuse_id).await;
+    reader.read_count(3);
+
+    assert_resend_exits(&fixture.settings, "--all --strict", 0, &["3 events to"]);
+    assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [1, 3, 4]);
+}
+
+async fn a_new_row_with_an_erased_id_and_no_creation_time_is_resent(server: Server) {
+    let mut fixture = Fixture::new(server, "timeless").await;
+    // The fixture's own routes take their timestamps from the creation time.
+    fixture.settings = Settings::new(&fixture.database, &fixture.topics);
+    let sql = fixture.database.sql();
+    sql.run("ALTER TABLE outbox DROP created_at").await;
+    let (_relay, mut reader) = deliver_around_a_skipped_event(&fixture).await;
+    let id = fixture.database.event_id(2).await;
+    sql.run(&format!("DELETE FROM outbox WHERE id = '{id}'")).await;
+    run_parked_ok(&fixture.settings, &["erase", "--key", "a", "--reason", "a test"]);
+    sql.run(&format!(
+        "INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload)
+         VALUES ('{id}', 'order', 'a', 'happened', jsonb_build_object('n', 4))"
+    ))
+    .await;
     reader.read_count(3);
 
     assert_resend_exits(&fixture.settings, "--all --strict", 0, &["3 events to"]);

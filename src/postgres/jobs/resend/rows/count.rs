@@ -98,7 +98,8 @@ impl ResendTable {
                 let mut state = None;
                 if !set_aside.is_empty() {
                     let first_column = FIRST_VALUE_COLUMN + columns.parts.len();
-                    state = set_aside.state_of(&self.sample_event(&identity, row, first_column));
+                    let sample = self.sample_event(&identity, row, first_column);
+                    state = set_aside.state_of(&sample, /* xid */ None);
                 }
                 on_group(&self.sample_event(&columns, row, FIRST_VALUE_COLUMN), state, events);
             }
