@@ -39,6 +39,7 @@
 //! | `servers` | Drop replication slots, or replace the PostgreSQL server |
 //! | `synchronous` | Make a commit wait for a synchronous standby |
 //! | `commands` | Run `pgoutbox` commands at arbitrary moments |
+//! | `token` | Delete the stored token, which the commands need |
 //! | `releases` | Upgrade from an earlier release, and roll back to it |
 //!
 //! `trial` is a helper that runs `pgoutbox run --url` under the name of a stopped relay.
@@ -68,6 +69,7 @@ mod state;
 mod synchronous;
 mod tables;
 mod takeovers;
+mod token;
 mod trial;
 mod walsenders;
 mod writes;
@@ -111,6 +113,9 @@ macro_rules! actions {
 }
 
 /// Every action with its weight. Each is documented at its function.
+///
+/// A change of the total weight, or of the order, changes what every seed draws. To keep the seeds,
+/// give a new action a part of the weight of the one before it.
 pub static ACTIONS: &[Action] = actions![
     processes::kill 30,
     processes::freeze 25,
@@ -210,7 +215,8 @@ pub static ACTIONS: &[Action] = actions![
     servers::pg_upgrade 4,
     commands::init 14,
     commands::recover 14,
-    commands::clean 40,
+    commands::clean 28,
+    token::delete_token 12,
     commands::resend 14,
     commands::drop 8,
     releases::upgrade 40,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::actions::schemas::SUBJECT;
 use crate::brokers::Broker;
-use crate::ledger::max_event_bytes;
+use crate::ledger::{OMITTED_MEMBER, max_event_bytes};
 use crate::relay::Relay;
 use crate::reporting::quick_alert_rules;
 use crate::table::StatusColumn;
@@ -74,6 +74,9 @@ impl Walk<'_> {
         route["sink"] = json!(relay.sink_name(relay.sink));
         route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
         route["headers"] = json!({"relay": index.to_string()});
+        if self.scenario.omits_member {
+            route["omit"] = json!(format!("payload.{OMITTED_MEMBER}"));
+        }
         // Only Kafka has keys, so a header shows the aggregate ID to the checks of the other sinks.
         if self.options.old_binary.is_none() {
             route["headers"]["aggregate"] = json!("${aggregate_id}");

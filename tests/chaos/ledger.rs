@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 /// Every payload contains this text, so that a leak into a log can be found.
 pub const PAYLOAD_MARKER: &str = "confidential";
 
+/// The name of the JSON member that the routes of some walks `omit`.
+pub const OMITTED_MEMBER: &str = "personal";
+
 /// The index of an outbox table, or `None` for logical messages.
 pub type Source = Option<usize>;
 
@@ -60,6 +63,8 @@ pub struct Event {
     /// Whether a read of the table must keep the key's order by the creation time alone. That time
     /// gives the exact order, because the transactions of one key never overlap in a walk.
     pub is_ordered_by_time: bool,
+    /// Whether the payload, unless it is NULL, is JSON with an [`OMITTED_MEMBER`].
+    pub has_omitted_member: bool,
     pub outcome: Outcome,
     /// The earliest time at which a scheduled event may be delivered. Such an event is first
     /// scheduled for the next day, and this is `None` until the walk gives it an earlier time.
@@ -155,27 +160,53 @@ impl Event {
         format!("00-0af7651916cd43dd8448eb211c80319c-{:016x}-01", self.number + 1)
     }
 
+    /// Returns the payload that the application writes.
     pub fn payload(&self) -> String {
+        if self.has_omitted_member {
+            self.payload_with_member(&format!(r#""{OMITTED_MEMBER}":"{PAYLOAD_MARKER}","#))
+        } else {
+            self.sent_payload()
+        }
+    }
+
+    /// Returns the payload as it is after `omit`.
+    fn sent_payload(&self) -> String {
+        self.payload_with_member("")
+    }
+
+    /// Returns the payload with `member`, which is empty or ends in a comma, in its JSON object.
+    fn payload_with_member(&self, member: &str) -> String {
+        // The members are not sorted, and the number ends in a zero, so that a relay which encoded
+        // the JSON again would change the text.
+        let wrap = |text: String| {
+            if self.has_omitted_member {
+                format!(r#"{{"z":1.10,{member}"a":"{text}"}}"#)
+            } else {
+                text
+            }
+        };
         match self.kind {
             Kind::NullPayload => String::new(),
             // The 100 extra bytes exceed this generation's limit, but fit into that of the next.
             Kind::Oversized(generation) => {
-                format!(
-                    "{PAYLOAD_MARKER}{}{}",
-                    self.number,
-                    "x".repeat(max_event_bytes(generation) + 100)
-                )
+                let padding = "x".repeat(max_event_bytes(generation) + 100);
+                wrap(format!("{PAYLOAD_MARKER}{}{padding}", self.number))
             }
             // The JSON Schema requires the first element to be below the configuration's
             // generation.
             Kind::Invalid(generation) => {
-                format!(r#"[{generation},{},"{PAYLOAD_MARKER}"]"#, self.number)
+                let text = if self.has_omitted_member {
+                    wrap(PAYLOAD_MARKER.to_owned())
+                } else {
+                    format!(r#""{PAYLOAD_MARKER}""#)
+                };
+                format!("[{generation},{},{text}]", self.number)
             }
             // The only field of each version of the Avro schema is `f<version>`.
             Kind::Versioned(version) => {
-                format!(r#"{{"f{version}": "{PAYLOAD_MARKER}{}"}}"#, self.number)
+                format!(r#"{{{member}"f{version}": "{PAYLOAD_MARKER}{}"}}"#, self.number)
             }
-            _ => format!("{PAYLOAD_MARKER} {}", self.number),
+            _ => wrap(format!("{PAYLOAD_MARKER} {}", self.number)),
         }
     }
 
@@ -193,8 +224,8 @@ impl Event {
                 value.extend(avro_string(format!("{PAYLOAD_MARKER}{}", self.number)));
                 value
             }
-            Kind::Invalid(_) => avro_string(self.payload()),
-            _ => self.payload().into_bytes(),
+            Kind::Invalid(_) => avro_string(self.sent_payload()),
+            _ => self.sent_payload().into_bytes(),
         }
     }
 

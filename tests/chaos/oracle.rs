@@ -13,7 +13,7 @@ use crate::brokers::Record;
 use crate::delays::Arrival;
 use crate::faults::Fault;
 use crate::last_record::LastRecord;
-use crate::ledger::{Event, Exposure, Kind, Outcome};
+use crate::ledger::{Event, Exposure, Kind, OMITTED_MEMBER, Outcome};
 use crate::postgres::{LOCK_TIMEOUT, UNDEFINED_TABLE};
 use crate::resends::parse_request_time;
 use crate::walk::Walk;
@@ -44,6 +44,13 @@ pub fn reason_to_postpone(error: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Returns whether the value or a header of a record, which may be a dead letter, has the name of
+/// the omitted member.
+fn has_omitted_member(record: &Record) -> bool {
+    String::from_utf8_lossy(&record.payload).contains(OMITTED_MEMBER)
+        || record.headers.values().any(|value| value.contains(OMITTED_MEMBER))
 }
 
 impl Walk<'_> {
@@ -292,6 +299,8 @@ impl Walk<'_> {
                 "early: a scheduled event was delivered before its time",
                 &[relay_and_event],
             )?;
+        } else if has_omitted_member(record) {
+            self.fail_if_any("unomitted: a record has the omitted member", &[relay_and_event])?;
         } else if record.payload != event.expected_value() || header("id") != event.id {
             self.fail_if_any("corrupted: the payload or ID differs", &[relay_and_event])?;
         } else if let Some(difference) = self.wrong_key_or_header(record, event) {

@@ -49,6 +49,8 @@ pub struct Scenario {
     pub sinks: [Broker; 2],
     /// The setting `merge_requests` of the Kafka sinks.
     pub merges_requests: bool,
+    /// Whether every payload is JSON with a member that the routes `omit`.
+    pub omits_member: bool,
     pub postgres: Version,
     /// Whether the walk has tenants.
     pub tenants: bool,
@@ -149,6 +151,9 @@ impl<'a> Walk<'a> {
             // Every third seed turns merging off, unless the walk runs an earlier release, which
             // does not know the setting.
             merges_requests: seed % 3 != 1 || options.old_binary.is_some(),
+            // Two of every four seeds omit a member, so that both modes do. The old binary does not
+            // know the setting.
+            omits_member: seed % 4 >= 2 && options.old_binary.is_none(),
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),
             // Every third seed is recoverable. That rules out logical messages, which cannot be

@@ -94,6 +94,7 @@ impl Walk<'_> {
             has_cached_sequence: table.is_some_and(|table| table.has_cached_sequence),
             is_row_deleted: kind == Kind::Deleted,
             is_ordered_by_time: self.options.has_uuid_tables,
+            has_omitted_member: self.scenario.omits_member,
             outcome: Outcome::Uncommitted,
             // `due` is set once an action gives a scheduled event its delivery time, and
             // `obligations` is filled by `record_commit`.
