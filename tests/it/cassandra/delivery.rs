@@ -9,7 +9,7 @@ use super::fixture::{Fixture, event_number_of, run_successfully};
 use crate::common::nats::NatsServer;
 use crate::support::{
     EXCHANGE, Keyspace, OutboxRow, Proxy, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay,
-    wait_until,
+    list_parked, wait_until,
 };
 
 /// Creates a virtual host in which the queue `orders` receives everything that is published to
@@ -276,4 +276,32 @@ async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
     let messages_to_skip = 0;
     let stored = streams.read("orders", messages_to_skip).await;
     assert_eq!(Vec::from_iter(stored.iter().map(|it| &*it.body)), [b"2", b"1", b"2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_and_resends_lack_the_omitted_members() {
+    let mut fixture = Fixture::new().await;
+    let row_with_value = |n, value: &str| OutboxRow {
+        value: Some(value.as_bytes().to_vec()),
+        ..OutboxRow::new(n, /* key */ n)
+    };
+    let not_json = fixture.keyspace.insert(row_with_value(1, "email=secret")).await;
+    let payload = r#"{"z": 1.10, "email": "secret", "a": 1}"#;
+    let row = fixture.keyspace.insert(row_with_value(2, payload)).await;
+    let settings = fixture.settings.clone().with("routes.0.omit", "payload.email");
+    let relay = Relay::streaming(&settings).await;
+    fixture.wait_committed("billing", &row).await;
+
+    let parked = list_parked(&settings, &[]);
+    let parked = Vec::from_iter(parked.iter().map(|it| json!([it["id"], it["code"]])));
+    assert_eq!(parked, [json!([not_json.id(), "not_json"])]);
+
+    run_successfully(&settings, &format!("resend --id {}", row.id()));
+    let records = fixture.reader.read_to_end();
+    assert!(records.iter().any(|it| it.header("pgoutbox-resent").is_none()), "{records:?}");
+    assert!(records.iter().any(|it| it.header("pgoutbox-resent").is_some()), "{records:?}");
+    for record in records {
+        assert_eq!(record.text(), r#"{"z": 1.10, "a": 1}"#);
+    }
+    assert!(!relay.log().contains("secret"), "{}", relay.log());
 }

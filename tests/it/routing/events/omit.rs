@@ -1,14 +1,19 @@
 //! Tests that the members in a route's `omit` appear in nothing that leaves the relay. In every
 //! payload, the omitted members have the value `secret`.
 
+use std::fs;
+
 use serde_json::json;
+use tempfile::NamedTempFile;
 
 use super::Fixture;
 use crate::support::{Database, Reader, Relay, Server, Settings, wait_until};
 
 on_postgres!(
     records_dead_letters_and_resends_lack_the_omitted_members,
-    tail_stdout_and_the_log_lack_the_omitted_members
+    tail_stdout_and_the_log_lack_the_omitted_members,
+    an_avro_record_has_the_default_of_an_omitted_member,
+    a_json_schema_validates_the_payload_without_the_omitted_members
 );
 
 const CREATE_OUTBOX: &str = "CREATE TABLE outbox (
@@ -93,4 +98,56 @@ async fn tail_stdout_and_the_log_lack_the_omitted_members(server: Server) {
     assert_eq!(relay.wait_printed(1).await[0]["payload"], REDUCED_PAYLOAD);
     relay.wait_for_log(&["`payload` is not JSON"]).await;
     assert!(!relay.log().contains("secret"), "{}", relay.log());
+}
+
+async fn an_avro_record_has_the_default_of_an_omitted_member(server: Server) {
+    let schema = NamedTempFile::new().unwrap();
+    let fields = json!([
+        {"name": "n", "type": "long"},
+        {"name": "email", "type": ["null", "string"], "default": null},
+    ]);
+    fs::write(&schema, json!({"type": "record", "name": "R", "fields": fields}).to_string())
+        .unwrap();
+    let fixture = Fixture::start(server, CREATE_OUTBOX, |settings, _topics| {
+        settings
+            .with("routes.0.omit", json!(["payload.email", "payload.phone"]))
+            .with("routes.0.avro", json!({"framing": "none", "value": {"file": schema.path()}}))
+    })
+    .await;
+
+    // The schema has a field for `email`, but none for `phone`.
+    let insert = r#"INSERT INTO outbox
+        VALUES (1, 'order', 'a', 't', '{"email": "secret", "n": 3, "phone": "secret"}')"#;
+    let records = fixture.insert_and_read(insert, 1).await;
+    // Avro's zigzag encoding doubles `n`. The 0 selects the null branch of `email`.
+    assert_eq!(records[0].value.as_deref(), Some(&[6, 0][..]));
+}
+
+async fn a_json_schema_validates_the_payload_without_the_omitted_members(server: Server) {
+    let schema = NamedTempFile::new().unwrap();
+    let rules = json!({"properties": {"email": false}, "required": ["z"]});
+    fs::write(&schema, rules.to_string()).unwrap();
+    let mut fixture = Fixture::start(server, CREATE_OUTBOX, |settings, _topics| {
+        settings
+            .with("routes.0.omit", json!(OMIT))
+            .with("routes.0.json_schema", json!({"file": schema.path()}))
+    })
+    .await;
+
+    // Event 1 is valid only without its `email`, and event 2 is invalid either way.
+    let insert = format!(
+        r#"INSERT INTO outbox VALUES (1, 'order', 'a', 't', '{PAYLOAD}'),
+             (2, 'order', 'b', 't', '{{"email": "secret"}}')"#
+    );
+    let records = fixture.insert_and_read(&insert, 1).await;
+    assert_eq!(records[0].value.as_deref(), Some(REDUCED_PAYLOAD.as_bytes()));
+
+    let reason = wait_until("event 2 to be parked", async || {
+        let reasons = "SELECT reason FROM pgoutbox.parked WHERE id = '2'";
+        fixture.database.sql().rows(reasons).await.pop()?.pop()?
+    })
+    .await;
+    assert!(reason.contains("JSON Schema") && !reason.contains("email"), "{reason}");
+    fixture.relay.wait_for_log(&["JSON Schema"]).await;
+    assert!(!fixture.relay.log().contains("secret"), "{}", fixture.relay.log());
 }
