@@ -59,6 +59,7 @@ async fn an_event_that_was_written_with_an_oid_payload_is_parked(server: Server)
     Relay::init(&settings, &database.admin_url());
     sql.run("ALTER TABLE outbox ALTER payload TYPE oid").await;
     sql.run(INSERT_EVENT).await;
+    sql.run(&INSERT_EVENT.replace("'a'", "'b'")).await;
     sql.run(
         "ALTER TABLE outbox ALTER payload TYPE text USING convert_from(lo_get(payload), 'UTF8')",
     )
@@ -66,16 +67,32 @@ async fn an_event_that_was_written_with_an_oid_payload_is_parked(server: Server)
 
     let mut relay = Relay::streaming(&settings).await;
     database.wait_confirmed(database.wal_end().await).await;
-    let parked_cause = sql.value("SELECT code FROM pgoutbox.parked").await;
-    assert_eq!(parked_cause.as_deref(), Some("large_object"), "{:?}", relay.printed());
+    let parked_causes = sql.value("SELECT string_agg(code, ' ') FROM pgoutbox.parked").await;
+    assert_eq!(parked_causes.unwrap(), "large_object large_object", "{:?}", relay.printed());
 
     let output =
-        Relay::subcommand(&settings, "parked", &["skip", "--id", "1", "--reason", "converted"]);
+        Relay::subcommand(&settings, "parked", &["skip", "--all", "--reason", "converted"]);
     assert!(output.status.success(), "{output:?}");
     relay.wait_status("no parked event", |status| status["parked"]["events"] == 0).await;
+    // Another relay has skipped an event with the ID 1 for another cause, and a third one has yet
+    // to deliver such an event.
+    sql.run(
+        r#"INSERT INTO pgoutbox.parked
+           SELECT copy.* FROM pgoutbox.parked, unnest(ARRAY[
+               '{"slot": "second", "code": "unmatched"}', '{"slot": "third", "fate": "parked"}'
+           ]::jsonb[]) AS changes, jsonb_populate_record(parked, changes) AS copy
+           WHERE parked.id = '1'"#,
+    )
+    .await;
+
     let warning = relay.log().lines().find(|line| line.contains("DELETE")).unwrap().to_owned();
     let purge = code_spans(&warning).into_iter().find(|span| span.starts_with("DELETE")).unwrap();
     sql.run(&purge.replace("'ID'", "'1'")).await;
+    let remaining = "SELECT string_agg(concat_ws(' ', id, fate, code), ', ' ORDER BY id, fate) FROM pgoutbox.parked";
+    assert_eq!(
+        sql.value(remaining).await.unwrap(),
+        "1 parked large_object, 1 skipped unmatched, 2 skipped large_object"
+    );
     Relay::run_command_line(&settings, "pgoutbox resend --id 1");
     let printed = relay.wait_printed(1).await;
     assert_eq!(printed[0]["payload"], "content", "{printed:?}");
