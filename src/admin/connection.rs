@@ -10,8 +10,7 @@ use crate::config::{Config, PostgresConfig, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::preflight::check_server;
 use crate::postgres::replication::slot;
-use crate::postgres::store::StateFormat;
-use crate::postgres::store::shards;
+use crate::postgres::store::{format, shards};
 use crate::primitives::failure::{Failure, FailureClass};
 
 /// The timeout for [`other_server_warning`]. It limits the delay if the configured address is
@@ -115,7 +114,7 @@ pub(super) async fn open_for_state(
 ) -> Result<SqlSession, Failure> {
     let session = connect(settings, application_name).await?;
     if let Some(slot) = &config.source.slot {
-        StateFormat::require_current(&session, slot).await?;
+        format::require_current(&session, slot).await?;
     }
     shards::verify_count(&session, &config.source).await?;
     Ok(session)

@@ -15,8 +15,7 @@ use crate::config::{
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::store::extra_row::pause::StoredPauses;
 use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{StateFormat, no_relay_failure};
-use crate::primitives::advice::INIT;
+use crate::postgres::store::{format, no_relay_failure};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::pause::{Pause, Pauses};
@@ -143,12 +142,8 @@ async fn connect(config: &Config<PostgresConfig>, set: &str) -> Result<SqlSessio
     let settings = Settings::from_config(config)?;
     let session = connection::open_primary(config, &settings, APPLICATION_NAME).await?;
     let Members(members) = Members::read(&session, set).await?;
-    let member = members.first().ok_or_else(|| no_relay_failure(set))?;
-    if StateFormat::read(&session, &member.slot).await? == StateFormat::V0 {
-        let message = "table `pgoutbox.relay` has state format 0, which cannot store a pause";
-        return Err(Failure::configuration(message)
-            .fix(format!("as an administrator: `{INIT} --url ADMIN`")));
-    }
+    let Some(member) = members.first() else { return Err(no_relay_failure(&session, set).await) };
+    format::require_current(&session, &member.slot).await?;
     Ok(session)
 }
 

@@ -21,8 +21,8 @@ use crate::postgres::setup::live;
 use crate::postgres::state::{Repair, Selection, Source, State};
 use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::{
-    PendingEvents, RelayView, SkipNotice, SkippedRows, StateFormat, StateTransaction, TableGap,
-    UnprocessedRows, shards, tables_with_event,
+    PendingEvents, RelayView, SkipNotice, SkippedRows, StateTransaction, TableGap, UnprocessedRows,
+    format, shards, tables_with_event,
 };
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::{CHECK, INIT, RECOVER, RESEND};
@@ -129,7 +129,7 @@ pub async fn plan(
 
     let admin = admin_settings(&settings, options.url.as_ref())?;
     let session = connection::open_primary(config, &admin, APPLICATION_NAME).await?;
-    StateFormat::require_current(&session, name).await?;
+    format::require_current(&session, name).await?;
     // The configuration must divide the rows among shards in the same way as the stored state.
     shards::verify(&session, source).await?;
     let mut view = RelayView::require(&session, source).await?;

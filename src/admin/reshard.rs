@@ -22,7 +22,7 @@ use crate::postgres::setup::teardown::{self, RelayToDrop};
 use crate::postgres::store::extra_row::pause::StoredPauses;
 use crate::postgres::store::shards::members::Members;
 use crate::postgres::store::shards::{self, Handover};
-use crate::postgres::store::{StateFormat, no_relay_failure};
+use crate::postgres::store::{format, no_relay_failure};
 use crate::primitives::advice::RESUME;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::unit::counted;
@@ -77,8 +77,8 @@ pub async fn plan<'a>(
         return Ok(None);
     }
 
-    StateFormat::require_current(&session, set).await?;
-    let from = members.count().ok_or_else(|| no_relay_failure(set))?;
+    format::require_current(&session, set).await?;
+    let Some(from) = members.count() else { return Err(no_relay_failure(&session, set).await) };
     let mut plan = ReshardPlan {
         session,
         config,

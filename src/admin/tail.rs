@@ -14,7 +14,6 @@ use crate::postgres::preflight::{PreflightPurpose, preflight};
 use crate::postgres::source::budget::SlotBudget;
 use crate::postgres::source::preview::Preview;
 use crate::postgres::source::wal::{Subscription, Wal};
-use crate::postgres::store::StateFormat;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
@@ -101,7 +100,6 @@ async fn stream_from_temporary_slot(
         partitions: report.coverage.map_or_default(|it| it.partitions),
         check_interval: config.monitor.interval,
         source: config.source,
-        format: StateFormat::default(),
         // Unlike a relay that finishes its slot, `tail` streams without an end.
         final_snapshot: None,
         timeouts: Default::default(),

@@ -63,7 +63,7 @@ use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::state::Source;
 use crate::postgres::store::extra_row::pause::PauseFollower;
 use crate::postgres::store::shards::members::{Member, Members};
-use crate::postgres::store::{RelayView, StateFormat, lease, shards};
+use crate::postgres::store::{RelayView, lease, shards};
 use crate::postgres::table::{Catalog, CatalogCache};
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
@@ -273,7 +273,6 @@ impl Preflight {
     /// gaps, and the events that column migrations affect.
     ///
     /// It skips a state that was restored from a dump, which cannot say which rows are processed.
-    /// It also skips the oldest format (`V0`), which records only that the slot existed.
     async fn check_stored_state(
         &mut self,
         context: &Context<'_>,
@@ -285,9 +284,6 @@ impl Preflight {
         else {
             return Ok(());
         };
-        if StateFormat::of_table(session).await? == StateFormat::V0 {
-            return Ok(());
-        }
         self.lease_holder = lease::other_holder(session, &stored.row.slot).await?;
         // Only a validation, as by `pgoutbox check`, counts the rows of the gaps. A starting relay
         // leaves that to its monitor.

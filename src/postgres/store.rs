@@ -11,10 +11,8 @@
 //! - Only the process that holds the *lease* may send rows from the tables, until the lease
 //!   expires.
 //! - State is *trusted* if it was written in this database, and not restored from a dump. It is
-//!   *current* unless an earlier release has run since it was written.
-//! - An *earlier release* is an older version of pgoutbox, which may run again after a downgrade.
-//!   It may use *format 1* of the state, and then resumes from the *mirror*, a copy of the progress
-//!   in the relay row.
+//!   *current* unless the relay's latest progress is in *format 1*, which has only the relay row.
+//!   The first releases wrote that format, and the script of `init --print` still does.
 //! - Reads sort a table's rows by its order column. [`table`](super::table) defines that column and
 //!   the `xid` column.
 //! - A write's *barrier* is the WAL position that must be durable before the relay may confirm the
@@ -64,9 +62,9 @@ pub use backlog::unsent::{
     UnprocessedRows, count_rows, publication_newer_than_slot, tables_with_event,
 };
 pub use deployment::NamedRelay;
-pub use format::StateFormat;
+pub use relay_row::missing::no_relay_failure;
 pub use relay_row::stored::StoredState;
-pub use relay_row::view::{RelayView, no_relay_failure};
+pub use relay_row::view::RelayView;
 pub use relay_row::write::{
     StateTransaction, amend_state, check_writable, create_relay, record_slot, set_timeline,
 };

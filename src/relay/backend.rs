@@ -186,9 +186,6 @@ pub enum Storage {
     /// could find its parked events, so rejected events are held in memory. An operator's
     /// requests about parked events are answered with this failure.
     Ephemeral(Failure),
-    /// The stream outlives the process, but its store cannot be used until an operator fixes this
-    /// failure. Rejected events cannot be parked, so they halt the relay.
-    Unavailable(Failure),
 }
 
 /// A failure that keeps the relay `halted` across reconnects, until a stream gets past the position

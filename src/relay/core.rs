@@ -172,7 +172,7 @@ impl<'a> Core<'a> {
         // The store provides the state that carries over from earlier sessions.
         let session_start = match &mut storage {
             Storage::Ready(content) => std::mem::take(&mut *content.start),
-            Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
+            Storage::Ephemeral(_) => SessionStart::default(),
         };
         pipeline.dispatch.begin_session(&session_start.deduplication);
         pipeline.repeated_keys.begin_session(&session_start);

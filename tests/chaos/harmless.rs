@@ -118,8 +118,9 @@ impl Walk<'_> {
         // This selects the slots whose stored snapshot of processed transactions has not passed
         // `xid`.
         let lagging_slots_sql = format!(
-            "SELECT slot FROM pgoutbox.relay WHERE slot = ANY ('{{{}}}') \
-             AND pg_snapshot_xmin(published_to) <= '{xid}'",
+            "SELECT name FROM unnest('{{{}}}'::text[]) AS name \
+             JOIN pgoutbox.relay ON slot = name || '/state' \
+             WHERE split_part(polled::jsonb #>> '{{progress,snapshot}}', ':', 1)::xid8 <= '{xid}'",
             slots.join(",")
         );
 

@@ -50,9 +50,9 @@ use crate::postgres::replication::slot;
 use crate::postgres::setup::TRIAL_COMMENT;
 use crate::postgres::setup::live::{self, RelayRole};
 use crate::postgres::setup::statements::{grants, outbox_grant, schema_grant};
-use crate::postgres::store::relay_row::{relays, slot_typo};
+use crate::postgres::store::relay_row::{missing, relays};
 use crate::postgres::store::shards::members::Member;
-use crate::postgres::store::{StateFormat, shards};
+use crate::postgres::store::{format, shards};
 use crate::postgres::table::CatalogCache;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -85,7 +85,7 @@ pub(super) async fn run_steps(
     };
     if let Some(slot) = &config.source.slot {
         // This fails if a newer release has written the stored state, before anything is changed.
-        StateFormat::read(session, slot).await?;
+        format::refuse_newer(session, slot).await?;
     }
 
     let context = Context { config, settings, session, catalog_cache: &CatalogCache::default() };
@@ -392,7 +392,8 @@ impl Init<'_> {
             let failure = Failure::fixable(message).fix(format!(
                 "set a different `source.postgres.publication`, or share this one: `{INIT} --share-publication`"
             ));
-            return Err(slot_typo::offer_correction(session, &config.source, failure).await);
+            let set = config.source.sharding.set_name.as_deref().unwrap_or(slot);
+            return Err(missing::list_relays(session, set, failure).await);
         }
         Ok(())
     }

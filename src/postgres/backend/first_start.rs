@@ -12,7 +12,7 @@ use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight::{Decision, Preflight};
 use crate::postgres::state::Deployment;
 use crate::postgres::store::deployment::rows_passed_by_trial;
-use crate::postgres::store::{RelayView, SkipNotice, SkippedRows, StateFormat};
+use crate::postgres::store::{RelayView, SkipNotice, SkippedRows};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
@@ -53,9 +53,6 @@ pub(super) async fn skipped_rows(
             let catalog = Catalog::read(session, source, registered_oids).await?;
             SkipNotice::of_adopted_slot(session, source, &catalog).await
         }
-        // The oldest state format, `V0`, stores no epoch. Its epoch always reads as 0, so this may
-        // not be the first session, and nothing is reported.
-        Some(_) if StateFormat::of_table(session).await? == StateFormat::V0 => None,
         // The state records a creation time only for a slot that pgoutbox has created. Without that
         // time, the slot was adopted.
         Some(RelayView { stored, catalog, .. }) if stored.row.created_at.is_none() => {

@@ -3,8 +3,8 @@
 //! retains before the relay switches to polling.
 //!
 //! The slot is acquired first. Only then does the session take over the stored state by raising its
-//! epoch. With a temporary slot or the oldest state format (`V0`), there is no state to take over,
-//! and the session cannot park events.
+//! epoch. With a temporary slot, there is no state to take over, and the session cannot park
+//! events.
 //!
 //! The parameter `report` is the result of the preflight. Its `view` is `None` if there is no
 //! stored state.
@@ -32,7 +32,7 @@ use crate::postgres::source::poll::RowMarker;
 use crate::postgres::source::progress::{BackfillOverlap, Protocol, WalSnapshot};
 use crate::postgres::source::wal::{Subscription, Wal, read_snapshot};
 use crate::postgres::state::{Checkpoint, SessionAction, StreamStart};
-use crate::postgres::store::{self, RelayView, StateFormat, shards};
+use crate::postgres::store::{self, RelayView, shards};
 use crate::postgres::table::Catalog;
 use crate::primitives::advice::CHECK;
 use crate::primitives::failure::{Failure, FailureClass};
@@ -71,10 +71,6 @@ impl Postgres {
 
         let application_name = format!("pgoutbox:{}", config.name);
         let session = client::connect(&self.settings, &format!("{application_name} guard")).await?;
-        let format = match &config.source.slot {
-            Some(slot) => StateFormat::read(&session, slot).await?,
-            None => StateFormat::default(),
-        };
         // The stream starts at the stored position, or at the slot's if that is later. A position
         // in memory is not safe: a server that was restored from a snapshot looks like one that has
         // crashed, but can have new events before that position. Only a temporary slot, which has
@@ -93,9 +89,7 @@ impl Postgres {
         // A session that stores its progress ends when a table is renamed. It notices a rename by
         // comparing with these names.
         let mut table_names = HashMap::new();
-        if format != StateFormat::V0
-            && let Some(view) = &report.view
-        {
+        if let Some(view) = &report.view {
             for (oid, table) in &view.catalog.tables {
                 table_names.insert(*oid, table.name.clone());
             }
@@ -103,12 +97,11 @@ impl Postgres {
 
         let mut source = config.source.clone();
         // Large transactions are streamed only if the relay has a stored epoch, which requires a
-        // permanent slot and a newer state format than `V0`. Streaming them needs pgoutput protocol
-        // 2, and the session may have to reconnect to fall back to protocol 1. The epoch then
-        // proves that nobody else has used the slot in between.
+        // permanent slot. Streaming them needs pgoutput protocol 2, and the session may have to
+        // reconnect to fall back to protocol 1. The epoch then proves that nobody else has used the
+        // slot in between.
         source.streams_large_transactions = source.streams_large_transactions
             && source.slot.is_some()
-            && format != StateFormat::V0
             && final_snapshot.is_none()
             && can_stream_large_transactions(
                 session
@@ -145,7 +138,6 @@ impl Postgres {
             // This maps each partition of an outbox table to that table.
             partitions: coverage.map_or_default(|it| it.partitions.clone()),
             check_interval: config.monitor.interval,
-            format,
             // This is the WAL budget: the slot lag above which waiting events are parked.
             budget: SlotBudget::new(config, report.is_own_slot()),
             final_snapshot,
@@ -208,7 +200,7 @@ impl Postgres {
 
         // `uncompared` has the tables that the session leaves out, because it could not find out
         // which of their rows are already parked.
-        let has_state = config.source.slot.is_some() && format != StateFormat::V0;
+        let has_state = config.source.slot.is_some();
         let (owned_state, uncompared, session_start) = if has_state {
             let stream = StreamStart { server: wal.server(), requested: wal.start.lsn() };
             let (takeover, overlap) =
@@ -244,9 +236,6 @@ impl Postgres {
                     context.journal.clone(),
                 )
                 .await?
-            }
-            None if format == StateFormat::V0 => {
-                (Storage::Unavailable(StateFormat::migration_needed()), None, None)
             }
             None => (
                 Storage::Ephemeral(Failure::fixable("parking requires `source.postgres.slot`")),

@@ -6,7 +6,7 @@
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::state::Source;
-use crate::postgres::store::relay_row::slot_typo;
+use crate::postgres::store::relay_row::missing;
 use crate::postgres::store::{PendingEvents, RelayView, StoredState, UnprocessedRows};
 use crate::primitives::advice::{INIT, RECOVER, RUN};
 use crate::primitives::failure::Failure;
@@ -47,7 +47,8 @@ pub async fn decide_start(
             ))
             .fix(format!("create it with `{INIT} --url ADMIN`")),
         };
-        let failure = slot_typo::offer_correction(session, source, failure).await;
+        let set = source.sharding.set_name.as_deref().unwrap_or(name);
+        let failure = missing::list_relays(session, set, failure).await;
         return Ok(Decision::NotInitialized(failure));
     };
 

@@ -19,7 +19,7 @@ use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::poll::WakeupTrigger;
 use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::{StateFormat, StoredState};
+use crate::postgres::store::{StoredState, format};
 use crate::postgres::table::{Index, StatusColumn, Table, mark_grant_sql};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -38,8 +38,7 @@ pub async fn check(
     let Context { config, session, .. } = context;
     let source = &config.source;
     let name = config.source.slot.as_deref().unwrap_or_default();
-    // Polling needs the current format of the stored state, to which `init` migrates an older one.
-    StateFormat::require_current(session, name).await?;
+    format::refuse_newer(session, name).await?;
     let state_table_error = slot::check_state_tables(context).await?;
     let mut relays = Vec::new();
     if state_table_error.is_none() {

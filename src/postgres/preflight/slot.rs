@@ -24,7 +24,7 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store;
 use crate::postgres::store::relay_row::created_slot;
-use crate::postgres::store::{RelayView, StateFormat, TableGap, TableState, UnprocessedRows};
+use crate::postgres::store::{RelayView, TableGap, TableState, UnprocessedRows, format};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
@@ -44,19 +44,9 @@ pub async fn check(
     let Preflight { findings, slot, view, decision, recovers_slot, is_slot_left_by_init, .. } =
         preflight;
     *slot = slot::describe(context.session, name).await?;
-    let state_table_error = match StateFormat::read(context.session, name).await? {
-        // The oldest format records only that the slot existed. The relay can stream with it, but
-        // not park events or run retention.
-        StateFormat::V0 => {
-            let finding =
-                Finding::from_failure_with_leading_subject(&StateFormat::migration_needed());
-            findings.push(Finding { severity: Level::Warning, ..finding });
-            None
-        }
-        StateFormat::Current => check_state_tables(context).await?,
-    };
+    format::refuse_newer(context.session, name).await?;
 
-    let start_failure = match state_table_error {
+    let start_failure = match check_state_tables(context).await? {
         Some(state_table_error) => {
             findings.push(state_table_error);
             let no_view = None;

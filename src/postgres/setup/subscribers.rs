@@ -8,7 +8,7 @@ use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{TableName, dollar_quote, literal, text_array};
 use crate::postgres::store::receipts::schema;
-use crate::postgres::store::{self, StateFormat, TableState, format};
+use crate::postgres::store::{self, TableState, format};
 use crate::postgres::table::Catalog;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -38,7 +38,7 @@ pub async fn state_risk(
     }
     let states = store::table_states(session).await?;
     let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
-    if is_ready && StateFormat::has_version_column(session).await? {
+    if is_ready && format::has_version_column(session).await? {
         return Ok(None);
     }
 

@@ -62,7 +62,7 @@ use crate::postgres::source::progress::{
 use crate::postgres::state::StreamPosition;
 use crate::postgres::store::parked::EpochClaim;
 use crate::postgres::store::receipts::CopiedRows;
-use crate::postgres::store::{StateFormat, StateOwner, lease};
+use crate::postgres::store::{StateOwner, lease};
 use crate::postgres::table::Catalog;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -108,8 +108,6 @@ pub struct Subscription {
     pub copied_rows: CopiedRows,
     /// How often the guard checks the catalog while nothing else requires a check.
     pub check_interval: Duration,
-    /// The version of the stored state. With the legacy `V0`, no progress is stored.
-    pub format: StateFormat,
     /// Determines the slot lag beyond which waiting events are parked, so that PostgreSQL can free
     /// the WAL.
     pub budget: SlotBudget,
@@ -128,11 +126,6 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Returns the slot name under which the state is stored, or `None` if the session stores none.
-    fn checkpointed_slot(&self) -> Option<&str> {
-        if self.format == StateFormat::V0 { None } else { self.source.slot.as_deref() }
-    }
-
     /// Opens an ordinary SQL connection. Its `application_name` has a suffix, which distinguishes
     /// it from the replication connection.
     async fn connect(&self) -> Result<SqlSession, Failure> {
@@ -213,7 +206,7 @@ impl Wal {
         let (started_sender, started) = oneshot::channel();
         let (ended_sender, ended) = oneshot::channel();
         let stream_until = subscription.final_snapshot.as_ref().map(|snapshot| snapshot.wal_end);
-        let has_stored_state = subscription.checkpointed_slot().is_some();
+        let has_stored_state = subscription.source.slot.is_some();
         let link = Arc::new(Link::new(Permit::new(has_stored_state, stream_until)));
         let channels = Channels {
             changes: changes_sender,

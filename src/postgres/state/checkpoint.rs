@@ -9,10 +9,6 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 
 /// Where the relay reads, and how far it has come.
-///
-/// No field may be named `tables` or `held`. Format 1 stores its polling state in the same column,
-/// with these JSON keys, so a format 1 release would misread such a field when it decides which
-/// rows retention may delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Checkpoint {
     /// The version of the storage format.

@@ -2,9 +2,7 @@
 //! receipt (docs/audit.md).
 //!
 //! A processed row needs one unless it precedes the horizon, or an *exemption* covers it because
-//! receipts were lost. The horizons are stored in the registry. A pgoutbox release
-//! that predates receipts drops the horizons with its first write, so the rows that it delivers
-//! after a downgrade need no receipt.
+//! receipts were lost. The horizons are stored in the registry.
 //!
 //! A table's horizon is *bound* to the table's columns and row filter: it stores them, and is
 //! invalid once they change.

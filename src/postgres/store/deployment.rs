@@ -114,10 +114,9 @@ pub async fn replaces_printing_trial(
 ) -> Result<bool, Failure> {
     // The positions of a state that was restored from a dump mean nothing in this database.
     let is_from_dump = !stored.is_trusted;
-    // After a downgrade, the recorded deployment may be out of date, because an earlier release
-    // does not update it.
-    let is_outdated_by_rollback = stored.current_state().is_none();
-    if is_from_dump || is_outdated_by_rollback || !Deployment::of(config).delivers() {
+    // Format 1 records no deployment, so any recorded one is out of date.
+    let is_outdated = stored.current_state().is_none();
+    if is_from_dump || is_outdated || !Deployment::of(config).delivers() {
         return Ok(false);
     }
     Ok(stored.deployment(session).await?.is_printing_trial())

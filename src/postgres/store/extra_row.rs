@@ -1,10 +1,10 @@
 //! Reads and writes the *extra rows* of `pgoutbox.relay`, which are neither relay rows nor state
 //! rows.
 //!
-//! An extra row keeps its JSON in the column `polled`, where a state row has its checkpoint, and
-//! has placeholders in the other columns. A new kind of row therefore needs no DDL. Its name, in
-//! the column `slot`, ends in `/state` like that of a state row, so that even an earlier release
-//! does not mistake it for a relay row. The row does not depend on the server's identity, so it
+//! An extra row is a JSON document that a role without DDL privileges can add. It keeps its JSON in
+//! the column `polled`, where a state row has its checkpoint, and has placeholders in the other
+//! columns. Its name, in the column `slot`, ends in `/state` like that of a state row, so that no
+//! query mistakes it for a relay row. The row does not depend on the server's identity, so it
 //! survives the restore of a dump.
 //!
 //! | Module | Responsibility |
@@ -136,7 +136,7 @@ impl<T: ExtraRowContent> ExtraRow<T> {
     }
 
     /// Returns an SQL expression for the row's JSON as text. The expression reads `polled` through
-    /// `to_jsonb`, because the table of an earlier release may lack that column.
+    /// `to_jsonb`, because the table may lack that column until `init` has migrated it.
     pub(super) fn content_sql(&self) -> String {
         let name = &self.name_sql;
         format!("(SELECT to_jsonb(relay) ->> 'polled' FROM pgoutbox.relay WHERE slot = {name})")

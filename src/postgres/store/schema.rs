@@ -6,27 +6,23 @@ pub(super) mod access;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// The name of each table, and the columns that later releases added. Only the existence of these
-/// columns is checked here.
-pub const TABLES: [(&str, &[&str]); 2] = [
-    (
-        "relay",
-        &[
-            "epoch",
-            "held_by",
-            "held_until",
-            "home",
-            "polled",
-            "published_at",
-            "published_from",
-            "published_of",
-            "published_to",
-            "resend",
-            "slot_limit",
-        ],
-    ),
-    ("parked", &[]),
+/// The columns of `pgoutbox.relay` that format 0 lacks.
+pub(super) const RELAY_COLUMNS: &[&str] = &[
+    "epoch",
+    "held_by",
+    "held_until",
+    "home",
+    "polled",
+    "published_at",
+    "published_from",
+    "published_of",
+    "published_to",
+    "resend",
+    "slot_limit",
 ];
+
+/// The name of each table, and the columns whose existence is checked.
+pub const TABLES: [(&str, &[&str]); 2] = [("relay", RELAY_COLUMNS), ("parked", &[])];
 
 /// Selects those of the columns `$1` that the table `pgoutbox.$2` lacks. It returns no row if the
 /// table does not exist.

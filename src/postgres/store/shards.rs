@@ -21,7 +21,7 @@ pub use self::transition::{
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::state::State;
-use crate::postgres::store::relay_row::slot_typo;
+use crate::postgres::store::relay_row::missing;
 use crate::postgres::store::relay_row::stored::StoredState;
 use crate::postgres::table::{Catalog, ShardKey, Table};
 use crate::primitives::advice::{INIT, RESHARD};
@@ -153,12 +153,9 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
 /// never creates its state from an existing slot.
 pub async fn missing_state_failure(session: &SqlSession, source: &PostgresConfig) -> Failure {
     let Shard { index, count: of } = source.sharding.own_shard;
-    let set = source.sharding.set_name.as_deref();
-    let failure = Failure::fixable(format!(
-        "shard {index} of {of} of `{}` has no relay state",
-        set.unwrap_or_default()
-    ));
-    slot_typo::offer_correction(session, source, failure.fix(format!("`{INIT}`"))).await
+    let set = source.sharding.set_name.as_deref().unwrap_or_default();
+    let failure = Failure::fixable(format!("shard {index} of {of} of `{set}` has no relay state"));
+    missing::list_relays(session, set, failure.fix(format!("`{INIT}`"))).await
 }
 
 /// Returns the name of a set whose stored shards may not cover all rows of `table`, if there is

@@ -114,7 +114,7 @@ impl Parker {
         let (limits, content) = match &mut storage {
             Storage::Ready(content) => (cx.pipeline.limits.parked, std::mem::take(content)),
             // Without a store, the limits are zero and there is no content.
-            Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
+            Storage::Ephemeral(_) => Default::default(),
         };
         let window = &cx.pipeline.limits;
         let capacity = LoadCapacity::for_window(window.window_events, window.window_bytes);

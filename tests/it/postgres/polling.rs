@@ -89,13 +89,12 @@ impl PolledOutbox {
     /// the progress to reach the server's current snapshot. That could take an hour, because an
     /// idle relay rarely stores its progress.
     pub(crate) async fn wait_settled(&self) {
-        // The first result column is true once the stored progress, the snapshot `published_to`,
-        // sees every row and no table is pinned. The JSON in `polled` lists the pinned
-        // tables under `held`.
+        // The first result column is true once the snapshot in the checkpoint (`polled`) sees every
+        // row, and the registry (`resend`) has no pinned table.
         let query = format!(
-            "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, published_to))
-                    AND polled::jsonb->'held' = '{{}}', published_to, polled
-             FROM pgoutbox.relay WHERE slot = '{}'",
+            "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot))
+                    AND NOT resend @? '$.tables.*.pin ? (@.type() == \"object\")', polled
+             FROM pgoutbox.relay WHERE slot = '{}/state'",
             self.database.name()
         );
         wait_while_progressing("every row to be settled", async || {

@@ -457,10 +457,10 @@ impl Fixture {
         }
     }
 
-    /// Waits until every row is visible in `published_to`, the snapshot that records the relay's
-    /// progress.
+    /// Waits until every row is visible in the snapshot that records the relay's progress.
     async fn wait_until_all_processed(&self) {
-        let all = "SELECT bool_and(pg_visible_in_snapshot(outbox.xmin::text::xid8, published_to)) FROM outbox, pgoutbox.relay";
+        let all = "SELECT bool_and(pg_visible_in_snapshot(outbox.xmin::text::xid8, (polled::jsonb #>> '{progress,snapshot}')::pg_snapshot))
+                   FROM outbox, pgoutbox.relay WHERE slot ~ '^[^/]+/state$'";
         self.wait_until_query_is_true(all).await;
     }
 

@@ -1,4 +1,4 @@
-//! Tests stored state whose format is older or newer than the binary's, and `pgoutbox run --skip`.
+//! Tests stored state whose format is older or newer than the binary's.
 //!
 //! The binary writes format 2, and must refuse format 3. Format 0 is the oldest, and has no table
 //! for parked events. Format 2 adds a second row per relay to `pgoutbox.relay`, whose `slot` ends
@@ -6,16 +6,16 @@
 //!
 //! The relay has no route for the aggregate type `unrouted`, which makes such events undeliverable.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::support::{Database, Refusal, Relay, Server, Settings};
 
 on_postgres!(
     every_command_refuses_a_newer_format,
     every_command_refuses_a_newer_checkpoint,
-    format_0_halts_at_an_undeliverable_event_until_init_enables_parking,
-    run_skip_skips_only_undeliverable_events,
-    format_0_still_detects_a_lost_slot,
+    format_0_is_refused_until_init_migrates_it,
+    a_lost_slot_is_detected_after_the_migration_of_format_0,
+    outdated_progress_in_the_relay_row_is_ignored_and_cleared,
 );
 
 /// Downgrades freshly initialized state to format 0, by removing the table, the row and all columns
@@ -78,56 +78,55 @@ async fn assert_refused(server: Server, sql: &str) {
     assert!(database.confirmed().await.is_some());
 }
 
-async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(server: Server) {
+async fn format_0_is_refused_until_init_migrates_it(server: Server) {
     let (database, settings) = init_and_edit_state(server, TO_FORMAT_0).await;
-    // `--init` runs `init` as the relay's role, which lacks the privileges to migrate the state.
-    let mut relay = Relay::start_with(&settings, &["--init"], /* environment */ &[]);
     database.insert("unrouted", "a", /* event number */ 1).await;
-    let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
-    assert_eq!(status["halted_events"][0]["id"], database.event_id(1).await);
-    // `hint` is an older name of `fix`, which the status still provides.
-    assert!(status["hint"].is_string() && status["hint"] == status["fix"], "{status}");
-    let warning: Value =
-        serde_json::from_str(&relay.wait_for_log(&["state format 0"]).await).unwrap();
-    assert!(warning["hint"].as_str().unwrap().contains("pgoutbox init"), "{warning}");
+    database.insert("order", "b", 2).await;
+
+    let refusal = Refusal::from_run(&settings, /* arguments */ &[]).await;
+    let exit_code = 1;
+    let refusal = refusal.assert_error(exit_code, &["`pgoutbox.relay`", "an earlier release"]);
+    assert!(refusal.fix.contains("`pgoutbox init -c "), "{refusal:?}");
+    let parked = Relay::subcommand(&settings, "parked", &["list"]);
+    assert!(format!("{parked:?}").contains("an earlier release"), "{parked:?}");
 
     Relay::init(&settings, &database.admin_url());
-    database.wait_parked([1]).await;
-    relay.wait_state("streaming").await;
-}
-
-async fn run_skip_skips_only_undeliverable_events(server: Server) {
-    let (database, settings) = init_and_edit_state(server, "").await;
-    database.insert("unrouted", "a", 1).await;
-    database.insert("unrouted", "b", 2).await;
     let mut relay = Relay::streaming(&settings).await;
-    database.wait_parked([1, 2]).await;
-    assert!(relay.terminate().await.success());
-    database.insert("unrouted", "c", 3).await;
-    database.insert("order", "d", 4).await;
-
-    // `--skip` names events 1, 3 and 4. It takes effect for the parked event 1, and for the unread
-    // event 3, which has no route either. Event 4 has a route, so it is delivered although it
-    // is named.
-    let parked = database.event_id(1).await;
-    let unread = database.event_id(3).await;
-    let valid = database.event_id(4).await;
-    let arguments =
-        ["--skip", parked.as_str(), "--skip", unread.as_str(), "--skip", valid.as_str()];
-    let mut relay = Relay::start_with(&settings, &arguments, /* environment */ &[]);
-    assert_eq!(relay.wait_printed(1).await[0]["id"], valid);
-    database.wait_parked([2]).await;
-    assert_eq!(relay.metric("pgoutbox_events_skipped_total", /* labels */ &[]).await, Some(2.0));
+    assert_eq!(relay.wait_printed(1).await[0]["id"], database.event_id(2).await);
+    database.wait_parked([1]).await;
 }
 
-async fn format_0_still_detects_a_lost_slot(server: Server) {
+async fn a_lost_slot_is_detected_after_the_migration_of_format_0(server: Server) {
     let (database, settings) = init_and_edit_state(server, TO_FORMAT_0).await;
     database.insert("order", "a", 1).await;
     database.drop_slots().await;
-    assert!(Refusal::from_run(&settings, &["--init"]).await.fix.contains("pgoutbox recover"));
     // `init` migrates the state tables, and then fails because of the lost slot.
     assert!(!Relay::command(&settings, "init", &["--url", &database.admin_url()]).status.success());
+    assert!(Refusal::from_run(&settings, &[]).await.fix.contains("pgoutbox recover"));
     assert!(Relay::command(&settings, "recover", &[]).status.success());
     // After the recovery, the relay delivers the event that the lost slot had not sent.
     Relay::streaming(&settings).await.wait_printed(1).await;
+}
+
+/// Releases up to 0.9.0 copy their progress into the relay row, in format 1. The copy here says
+/// that the relay polls and has processed nothing, so using it would repeat event 1.
+async fn outdated_progress_in_the_relay_row_is_ignored_and_cleared(server: Server) {
+    let (database, settings) = init_and_edit_state(server, "").await;
+    database.insert("order", "a", 1).await;
+    let mut relay = Relay::streaming(&settings).await;
+    relay.wait_printed(1).await;
+    assert!(relay.terminate().await.success());
+    let store_copy = r#"
+        UPDATE pgoutbox.relay
+        SET published_to = '3:3:', published_at = 'epoch', published_of = '{}', polled = '{"lsn": "0/1"}'
+        WHERE slot = current_database()"#;
+    database.sql().run(store_copy).await;
+
+    database.insert("order", "a", 2).await;
+    let mut relay = Relay::streaming(&settings).await;
+    assert_eq!(relay.wait_printed(1).await[0]["id"], database.event_id(2).await);
+    assert!(relay.terminate().await.success());
+    let copied_values = "SELECT num_nonnulls(published_to, published_at, published_of, polled)
+                         FROM pgoutbox.relay WHERE slot = current_database()";
+    assert_eq!(database.sql().value(copied_values).await.as_deref(), Some("0"));
 }

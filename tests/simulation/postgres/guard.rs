@@ -262,9 +262,6 @@ impl Guard {
                 })
             }
             Query::WalEnd => Response::WalEnd(server.wal_end()),
-            // The tracker asks for the state tables' format only in a session without stored state,
-            // which is not modeled.
-            Query::Format => unreachable!("the session has stored state"),
         })
     }
 }

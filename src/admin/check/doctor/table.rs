@@ -105,13 +105,8 @@ async fn check_immediate_deletion(context: &Context<'_>) -> Result<Option<Findin
     if !config.source.messages.is_empty() {
         return Ok(None);
     }
-    // Only the current state format records the time of the last processed event.
-    let stored = StoredState::read(session, slot).await?;
-    if stored.is_none_or(|stored| stored.current_state().is_none()) {
-        return Ok(None);
-    }
-
-    let Some(last_event_at) = relays::recently_processed_at(session, slot).await? else {
+    let Some(stored) = StoredState::read(session, slot).await? else { return Ok(None) };
+    let Some(last_event_at) = relays::recently_processed_at(session, &stored).await? else {
         return Ok(None);
     };
     for table in &publication::configured_tables(session, &config.source).await? {

@@ -17,7 +17,7 @@ use crate::postgres::replication::slot;
 use crate::postgres::setup::parked_readers::Sharing;
 use crate::postgres::setup::subscribers::{self, SubscriberRisk};
 use crate::postgres::state::Deployment;
-use crate::postgres::store::relay_row::slot_typo;
+use crate::postgres::store::relay_row::missing;
 use crate::postgres::store::shards::members::Members;
 use crate::postgres::store::{RelayView, deployment};
 use crate::postgres::table::{OtherStatus, Table};
@@ -136,10 +136,8 @@ impl Init<'_> {
             let failure = Failure::fixable(message).fix(rows.fix);
             // The rows may be the backlog of an existing relay whose name is mistyped.
             let Context { config, session, .. } = self.context;
-            return Err(match self.context.view().await? {
-                None => slot_typo::offer_correction(session, &config.source, failure).await,
-                Some(_) => failure,
-            });
+            let set = config.source.sharding.set_name.as_deref().unwrap_or_default();
+            return Err(missing::list_relays(session, set, failure).await);
         };
         self.backfill_choice.set(Some(should_backfill));
         Ok(())

@@ -58,7 +58,6 @@ impl Init<'_> {
             shards::verify_count(session, &config.source).await?;
             let existing = self.decide_existing_rows().await?;
             self.create_state(name, &existing, StartingPoint::Tables).await?;
-            self.warn_of_slot_typo(name).await?;
         } else {
             self.register_added_tables(name).await?;
         }

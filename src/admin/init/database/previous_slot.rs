@@ -81,13 +81,13 @@ impl Init<'_> {
         let Some(previous) = &config.source.previous_slot else { return Ok(()) };
 
         if slot::describe(session, name).await?.is_none() {
-            let record_sql = created_slot::record_sql(session, name).await?;
+            let record_sql = created_slot::record_sql(name);
             match previous.backlog {
                 BacklogHandling::Copy => {
-                    self.copy_slot(previous, name, record_sql.as_deref()).await?;
+                    self.copy_slot(previous, name, &record_sql).await?;
                 }
                 BacklogHandling::Wait => {
-                    self.create_slot(name, record_sql.as_deref()).await?;
+                    self.create_slot(name, Some(record_sql.as_str())).await?;
                 }
             }
         }
@@ -114,7 +114,7 @@ impl Init<'_> {
         &mut self,
         previous: &PreviousSlot,
         name: &str,
-        record_sql: Option<&str>,
+        record_sql: &str,
     ) -> Result<(), Failure> {
         let Context { settings, session, .. } = self.context;
         let relay = connection::open_for_slots(session, settings, APPLICATION_NAME).await?;

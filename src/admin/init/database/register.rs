@@ -16,15 +16,14 @@ use crate::postgres::replication::slot::{self, CreatedSlot};
 use crate::postgres::state::{Deployment, Membership, Repair, Source, State};
 use crate::postgres::store;
 use crate::postgres::store::receipts::current_receipt_horizon;
-use crate::postgres::store::relay_row::{created_slot, relays, slot_typo};
+use crate::postgres::store::relay_row::{created_slot, relays};
 use crate::postgres::store::{
-    RelayView, SkipNotice, StateFormat, StateTransaction, StoredState, UnprocessedRows,
+    RelayView, SkipNotice, StateTransaction, StoredState, UnprocessedRows, format,
 };
 use crate::postgres::table::{Catalog, Progress};
-use crate::primitives::advice::{DROP, INIT, RECOVER};
+use crate::primitives::advice::{INIT, RECOVER};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
-use crate::report::finding::Finding;
 
 /// Where a new relay starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,8 +50,8 @@ impl Init<'_> {
     pub(super) async fn register_added_tables(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
-        // The oldest format does not record tables.
-        if StateFormat::read(session, name).await? == StateFormat::V0 {
+        // Format 0, which a later step migrates, does not record tables.
+        if format::needs_migration(session).await? {
             return Ok(());
         }
         // A trial that only prints must not use another relay's state, but a real relay takes over
@@ -203,10 +202,7 @@ impl Init<'_> {
             .await?
         {
             // Neither a slot nor stored state exists.
-            (Decision::NotInitialized(_), _) => {
-                self.create_wal_relay(name).await?;
-                self.warn_of_slot_typo(name).await
-            }
+            (Decision::NotInitialized(_), _) => self.create_wal_relay(name).await,
             (_, Some(failure)) => Err(failure),
             (Decision::RunFromTables, _) => self.create_due_slot(name).await,
             (Decision::Adopt, _) => {
@@ -228,26 +224,6 @@ impl Init<'_> {
         }
     }
 
-    /// Warns if the name of the relay that was just created may be a typo for an existing one.
-    pub(super) async fn warn_of_slot_typo(&mut self, name: &str) -> Result<(), Failure> {
-        let Context { config, session, .. } = self.context;
-        // The advice is about a configuration file, which a trial lacks.
-        if config.source.trial.is_some() {
-            return Ok(());
-        }
-        // Another relay's state may have a newer, unreadable format, which must not fail `init`.
-        let relays = StoredState::all(session).await.unwrap_or_default();
-        let Some(correction) = slot_typo::correction(&relays, name) else { return Ok(()) };
-
-        // `--force` discards only what the new relay has yet to send. The existing one sends that.
-        let drop = DROP.with_args(["--slot", name, "--force", "--url", "ADMIN"]);
-        let warning = Finding::warning(
-            format!("relay `{name}`"),
-            "is new, but has nearly the name of another",
-        );
-        self.warn(&warning.fix(format!("{correction}, and then remove the new one: `{drop}`")))
-    }
-
     /// Creates a relay in WAL mode. Unless the existing rows are to be skipped, its state is stored
     /// before its slot is created, so that an interruption in between loses no row.
     async fn create_wal_relay(&mut self, name: &str) -> Result<(), Failure> {
@@ -255,13 +231,11 @@ impl Init<'_> {
         if existing.is_skip_chosen {
             // Record that `init` has created the slot, in case it is interrupted before it stores
             // the state.
-            let record_sql = created_slot::record_sql(self.context.session, name).await?;
-            let position = self.create_slot(name, record_sql.as_deref()).await?;
+            let record_sql = created_slot::record_sql(name);
+            let position = self.create_slot(name, Some(record_sql.as_str())).await?;
             self.create_state(name, &existing, StartingPoint::NewSlot(position)).await?;
             return self.report("created", &format!("relay state for slot {name}"));
         }
-        // The oldest format cannot record that the relay has yet to get its slot.
-        StateFormat::require_current(self.context.session, name).await?;
         self.create_state(name, &existing, StartingPoint::Tables).await?;
         self.report("created", &format!("relay state for slot {name}"))?;
         self.create_first_slot(name, &existing).await
@@ -441,7 +415,6 @@ impl Init<'_> {
         let catalog = Catalog::read(session, source, state.table_oids()).await?;
         state.reconcile(source, &catalog);
 
-        let has_current_format = StateFormat::of_table(session).await? == StateFormat::Current;
         let was_created =
             store::create_relay(session, source, name, state.checkpoint.position, is_own_slot)
                 .await?;
@@ -485,10 +458,6 @@ impl Init<'_> {
             }
         }
 
-        // A state table of the oldest format has no columns for the remaining data.
-        if !has_current_format {
-            return Ok(());
-        }
         // The start snapshot records which rows predate the relay, and were never meant to be sent.
         let snapshot = &initial_progress.snapshot;
         let start_snapshot = if snapshot.is_empty() { None } else { Some(snapshot) };

@@ -2,27 +2,21 @@
 //! which hold the relay's state.
 
 use super::Init;
-use crate::config::SourceMode;
 use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::setup::live;
-use crate::postgres::store::{self, StateFormat, TableState, format};
+use crate::postgres::store::{self, TableState, format};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Brings the state tables to the current format, records that format's version, and sets up
     /// the receipt tables.
     pub(super) async fn ensure_state_tables(&mut self) -> Result<(), Failure> {
-        let config = self.context.config;
         let session = self.context.session;
         let states = store::table_states(session).await?;
         let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
         // The DDL runs only if it is needed, because it requires privileges even with IF NOT
         // EXISTS.
-        if !is_ready || !StateFormat::has_version_column(session).await? {
-            // In WAL mode, a relay can still stream with the oldest format, though without parking
-            // or retention.
-            let can_run_unmigrated = config.source.mode == SourceMode::Wal
-                && StateFormat::of_table(session).await? == StateFormat::V0;
+        if !is_ready || !format::has_version_column(session).await? {
             // If the tables are ready, only the column for the format's version is missing, and the
             // relay can run without it.
             let sql = if is_ready { format::ADD_VERSION_SQL } else { format::CREATE_TABLES_SQL };
@@ -32,9 +26,6 @@ impl Init<'_> {
             // must survive an upgrade.
             match live::migrate(session, sql).await {
                 Err(failure) if is_permission_denied(&failure) && is_ready => {}
-                Err(failure) if is_permission_denied(&failure) && can_run_unmigrated => {
-                    return self.warn_unmigrated();
-                }
                 result => result?,
             }
         }
@@ -48,16 +39,6 @@ impl Init<'_> {
             self.report(verb, &format!("table pgoutbox.{name}"))?;
         }
         self.ensure_receipt_tables().await
-    }
-
-    fn warn_unmigrated(&mut self) -> Result<(), Failure> {
-        // Under `run --init`, the relay logs the warning itself.
-        if !self.options.is_manual {
-            return Ok(());
-        }
-        let failure = StateFormat::migration_needed();
-        let fix = failure.known_fix().unwrap_or_default();
-        self.report("warning", &format!("{failure}; {fix}"))
     }
 }
 

@@ -23,7 +23,7 @@ use crate::postgres::client::{Connector, LOCK_NOT_AVAILABLE, RenewedSession, Set
 use crate::postgres::jobs::latest_session::LatestSession;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::StateFormat;
+use crate::postgres::store::format;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::Metrics;
@@ -153,7 +153,7 @@ impl CleanerTask {
     /// Cleans every table, and returns the delay until the next run.
     async fn run_once(&mut self) -> Result<Duration, Failure> {
         let session = self.session.get().await?;
-        StateFormat::require_current(session, &self.slot).await?;
+        format::require_current(session, &self.slot).await?;
         let tables = publication::configured_tables(session, &self.config.source).await?;
 
         let mut overdue_rows = 0;

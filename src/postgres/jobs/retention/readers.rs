@@ -72,7 +72,7 @@ impl TableReader {
         // relay has.
         if relays.iter().all(|relay| Some(relay.set_name()) != source.sharding.set_name.as_deref())
         {
-            return Err(no_relay_failure(slot));
+            return Err(no_relay_failure(session, slot).await);
         }
 
         let relatives = relatives(session, source, table).await?;

@@ -19,13 +19,12 @@ pub async fn copy(
     session: &SqlSession,
     original: &str,
     name: &str,
-    record_sql: Option<&str>,
+    record_sql: &str,
 ) -> Result<(), Failure> {
     let sql = format!(
-        "SELECT pg_copy_logical_replication_slot({}, {}, /* temporary */ false); {}",
+        "SELECT pg_copy_logical_replication_slot({}, {}, /* temporary */ false); {record_sql}",
         literal(original),
-        literal(name),
-        record_sql.unwrap_or_default()
+        literal(name)
     );
     let error_context = format!("copying slot `{original}` to `{name}`");
     session.query_text_rows(&error_context, Limits::INHERITED, &sql).await.map(drop)

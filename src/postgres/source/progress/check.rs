@@ -37,10 +37,6 @@ const STAGES: [Stage; 10] = [
     Stage::Reopen,
 ];
 
-/// The order of a check in a session that stores nothing: its slot is temporary, or its state has
-/// the legacy format 0.
-const STATELESS_STAGES: [Stage; 2] = [Stage::Coverage, Stage::Format];
-
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     /// Verifies the coverage before the other stages while checks keep failing, because that needs
@@ -68,8 +64,6 @@ enum Stage {
     Replan,
     /// Decides whether the session must end, so that a backfill or polling can follow, for example.
     Reopen,
-    /// Finds out whether `init` has migrated a state of format 0.
-    Format,
 }
 
 /// The check in progress. The reader's positions and counts were copied before the first query, so
@@ -95,9 +89,10 @@ pub(super) struct Check {
 impl Tracker {
     /// Starts a check. It replaces any check in progress, whose query the driver has canceled.
     pub(super) fn begin_check(&mut self, now: Instant, effects: &mut Effects) {
+        // A session with a temporary slot stores nothing, so it only verifies the coverage.
         let mut stages =
-            if self.permit.has_state { STAGES.to_vec() } else { STATELESS_STAGES.to_vec() };
-        if sabotage::active(Fault::StatisticsAfterSnapshot) {
+            if self.permit.has_state { STAGES.to_vec() } else { vec![Stage::Coverage] };
+        if self.permit.has_state && sabotage::active(Fault::StatisticsAfterSnapshot) {
             // Let the counters include writes that the snapshot does not see.
             stages.swap(0, 1);
         }
@@ -217,7 +212,6 @@ impl Tracker {
                 self.request_reopen(reason);
                 None
             }
-            Stage::Format => self.config.source.slot.is_some().then_some(Query::Format),
         }
     }
 
@@ -280,9 +274,6 @@ impl Tracker {
             Response::WalEnd(end) => {
                 self.written_to = end;
                 self.lower_pin_barrier(end);
-            }
-            Response::Format { is_migrated } => {
-                self.request_reopen(is_migrated.then_some(ReopenReason::Migration));
             }
         }
         self.advance(now, effects);

@@ -109,9 +109,6 @@ pub enum Query {
     Write(StateChange),
     /// Read the current end of the WAL.
     WalEnd,
-    /// Find out whether `pgoutbox init` has migrated the stored state from format 0, which has no
-    /// columns for progress.
-    Format,
 }
 
 #[derive(Debug)]
@@ -133,9 +130,6 @@ pub enum Response {
         own_transactions: OwnTransactions,
     },
     WalEnd(Lsn),
-    Format {
-        is_migrated: bool,
-    },
 }
 
 impl OwnedState {

@@ -71,8 +71,8 @@ pub(super) struct StableCatalog {
 /// The limits on what the reader may pass to the relay and report to the slot.
 #[derive(Clone, Debug, Default)]
 pub struct Permit {
-    /// Whether the session stores its progress. It does not with a temporary slot or the legacy
-    /// state format 0, and then neither the gate nor `pin_barrier` applies.
+    /// Whether the session stores its progress. It does not with a temporary slot, and then
+    /// neither the gate nor `pin_barrier` applies.
     pub(super) has_state: bool,
     /// If the session finishes the slot, the transactions that commit from this position on are
     /// left to polling.
@@ -147,8 +147,6 @@ pub enum ReopenReason {
     Hold,
     /// The slot's remaining events are settled, so polling can start.
     SlotFinished,
-    /// `init` has migrated the stored state from format 0.
-    Migration,
 }
 
 /// How soon a check is needed.

@@ -11,8 +11,8 @@ use crate::postgres::replication::publication::{self, Coverage, coverage};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::progress::{Query, Response, WalSnapshot};
 use crate::postgres::source::survey::Surveys;
+use crate::postgres::store::StateOwner;
 use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::{StateFormat, StateOwner};
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::failure::Failure;
 
@@ -39,8 +39,7 @@ LEFT JOIN pg_replication_slots ON slot_name = $1::text::name";
 pub(super) struct Queries {
     pub(super) subscription: Arc<Subscription>,
     /// The right to write the stored state, and the background surveys that measure backfills. It
-    /// is `None` if the session stores nothing, because its slot is temporary or its state has
-    /// the legacy format 0.
+    /// is `None` if the session stores nothing, because its slot is temporary.
     pub(super) owned: Option<(StateOwner, Surveys)>,
 }
 
@@ -121,13 +120,6 @@ impl Queries {
                 }
             }
             Query::WalEnd => Response::WalEnd(functions::wal_end(session).await?),
-            // Find out whether `init` has migrated the stored state from the legacy format 0, in
-            // which the relay stores no progress.
-            Query::Format => {
-                let format =
-                    StateFormat::read(session, source.slot.as_deref().unwrap_or_default()).await?;
-                Response::Format { is_migrated: format != StateFormat::V0 }
-            }
         })
     }
 }

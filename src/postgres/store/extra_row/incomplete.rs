@@ -2,7 +2,7 @@
 //! edit the list, and `resend --incomplete` repairs the keys in it.
 //!
 //! All shards share the list. It is stored as JSON in the [extra
-//! row](crate::postgres::store::extra_row) `<slot>/keys/state`, which earlier releases ignore.
+//! row](crate::postgres::store::extra_row) `<slot>/keys/state`.
 
 use std::collections::BTreeSet;
 

@@ -11,7 +11,6 @@
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::store::format::StateFormat;
 use crate::primitives::failure::Failure;
 
 /// Writes the record, without waiting for a synchronous standby. `$slot$` is replaced with the
@@ -29,11 +28,9 @@ ON CONFLICT (slot) DO UPDATE SET created_lsn = excluded.created_lsn WHERE state.
 const IS_RECORDED_SQL: &str = "\
 SELECT EXISTS (SELECT FROM pgoutbox.relay WHERE slot = $1 || '/state' AND created_lsn = $2::text::pg_lsn)";
 
-/// Returns the statements that record the new slot `name`, or `None` if `pgoutbox.relay` has format
-/// 0, which has no state rows.
-pub async fn record_sql(session: &SqlSession, name: &str) -> Result<Option<String>, Failure> {
-    let has_state_rows = StateFormat::of_table(session).await? == StateFormat::Current;
-    Ok(has_state_rows.then(|| RECORD_SQL.replace("$slot$", &literal(name))))
+/// Returns the statements that record the new slot `name`.
+pub fn record_sql(name: &str) -> String {
+    RECORD_SQL.replace("$slot$", &literal(name))
 }
 
 /// Whether `init` has created `slot`, and nobody has advanced it since. The table `pgoutbox.relay`

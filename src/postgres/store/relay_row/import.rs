@@ -1,5 +1,5 @@
-//! Converts the state that an earlier release stored in format 0 or 1 into the current [`State`],
-//! without I/O.
+//! Converts state of format 0 or 1 into the current [`State`], without I/O. The first releases
+//! stored those formats, and the script of `init --print` creates a relay in format 1.
 //!
 //! Those formats have one row per relay in `pgoutbox.relay`, and one snapshot for all tables, which
 //! sees the processed rows. Every table for which the old state leaves a doubt is pinned, so that

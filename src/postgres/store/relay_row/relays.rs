@@ -9,12 +9,11 @@
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::slot_typo;
 use super::stored::StoredState;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
-use crate::postgres::state::{Membership, Source, TableEntry};
+use crate::postgres::state::{Checkpoint, Membership, Source, TableEntry};
 use crate::postgres::store::extra_row::orphans;
 use crate::postgres::store::parked::value_slot_sql;
 use crate::postgres::table::{StatusColumn, Table};
@@ -87,13 +86,12 @@ pub fn status_column_conflict(
         "relay `{other}` polls table `{}` by status column `{}`, so each relay would miss the rows that the other marks",
         table.name, status_column.column
     ));
-    let failure = failure.fix(format!(
+    Some(failure.fix(format!(
         "`ALTER TABLE {} ADD COLUMN {} timestamptz`, and set `mark: {suggested_column}` for this table; or remove the other relay: `{}`",
         table.name.sql(),
         escape_identifier(&suggested_column),
         DROP.with_args(["--slot", other])
-    ));
-    Some(slot_typo::offer_correction_among(relays, set, failure))
+    )))
 }
 
 /// Builds the failure for a configured table that does not exist. It suggests the table's new name
@@ -225,19 +223,24 @@ pub async fn last_skipped(session: &SqlSession, slot: &str) -> Result<Lsn, Failu
     Ok(last.map_or(Lsn::ZERO, |row| row.commit_lsn))
 }
 
-/// Returns the time up to which the relay `slot` has processed rows, if that is within the last
-/// hour. Returns `None` for a polling relay, which is one whose column `polled` is set.
-pub async fn recently_processed_at(
+/// Returns the time up to which `relay` has processed rows, if that is within the last hour and the
+/// relay streams.
+pub async fn recently_processed_at<'a>(
     session: &SqlSession,
-    slot: &str,
-) -> Result<Option<String>, Failure> {
-    // Until a relay has stored progress, `published_at` equals `created_at`, which does not count.
-    let sql = "SELECT published_at::text FROM pgoutbox.relay
-               WHERE slot = $1 AND polled IS NULL AND published_at > greatest(now() - interval '1 hour', created_at)";
-    Ok(session
-        .query_opt("reading the time of the last progress", sql, &[&slot])
-        .await?
-        .map(|row| row.get(0)))
+    relay: &'a StoredState,
+) -> Result<Option<&'a str>, Failure> {
+    let checkpoint = relay.current_state().map(|state| &state.checkpoint);
+    let Some(Checkpoint { source: Source::Slot, at: Some(at), .. }) = checkpoint else {
+        return Ok(None);
+    };
+    // Until a relay has stored progress, the time is no later than `created_at`, and does not
+    // count.
+    let sql =
+        "SELECT $1::text::timestamptz > greatest(now() - interval '1 hour', $2::text::timestamptz)";
+    let context = "checking the time of the last progress";
+    let is_recent: bool =
+        session.query_one(context, sql, &[at, &relay.row.created_at]).await?.get(0);
+    Ok(is_recent.then_some(at.as_str()))
 }
 
 /// Returns the current names of the tables with these OIDs.
@@ -279,7 +282,7 @@ impl StoredState {
                 .collect();
         }
 
-        // An earlier release ran last, and lists its tables in the relay row.
+        // Format 1 lists the tables in the relay row.
         let parse_name = |(name, oid): (&str, u32)| {
             let (schema, table) = name.split_once('.')?;
             Some((oid, TableName { schema: schema.to_owned(), table: table.to_owned() }))

@@ -5,11 +5,10 @@
 //! redelivery by any instance. All shards of a set have the same one. A relay that an earlier
 //! release created has none, and so keeps its IDs.
 //!
-//! The salt is in the state row's column `published_of`, which no release otherwise writes. An
-//! earlier release would erase a new field of the state's JSON.
+//! The salt is in the state row's column `published_of`, which no release otherwise writes.
+//! Version 0.9.0 would erase a new field of the state's JSON.
 
 use crate::postgres::client::SqlSession;
-use crate::postgres::store::format::StateFormat;
 use crate::primitives::failure::Failure;
 
 /// Gives the relay `$1` a salt, unless it already has a relay row. The salt is `$3` if the relay is
@@ -35,10 +34,6 @@ RETURNING set_config('synchronous_commit', 'local', true)";
 /// Stores the salt of the relay `slot`, which is about to be created as a member of `set`. This
 /// must precede the relay row, so that no session can start without the salt.
 pub(super) async fn assign(session: &SqlSession, slot: &str, set: &str) -> Result<(), Failure> {
-    // Format 0 has no state rows.
-    if StateFormat::of_table(session).await? == StateFormat::V0 {
-        return Ok(());
-    }
     let salt = format!("{:032x}", rand::random::<u128>());
     session.query("writing `pgoutbox.relay`", ASSIGN_SQL, &[&slot, &set, &salt]).await.map(drop)
 }

@@ -1,8 +1,8 @@
 //! Reads a relay's two rows in `pgoutbox.relay`, and decides how much of the state in them can be
 //! relied on.
 //!
-//! The relay row holds the epoch and the mirror. After a downgrade, a format 1 release updates only
-//! this row.
+//! The relay row holds the epoch. In format 1 it also holds the progress, which is read only while
+//! there is no [current state](StoredState::current_state).
 //!
 //! The state row holds the current format 2. It reuses the columns, so that an upgrade needs no
 //! DDL: `polled` is the checkpoint, `resend` is the registry, and
@@ -80,7 +80,7 @@ pub struct StoredState {
     pub is_trusted: bool,
     /// The system identifier of the connected server.
     pub server_identifier: String,
-    /// The content of the state row, if there is one. It is outdated if an earlier release has run
+    /// The content of the state row, if there is one. It is outdated if a format 1 release has run
     /// since.
     pub(in crate::postgres) saved_state: Option<State>,
     /// The ID of the transaction that wrote the state row, if there is one.
@@ -223,7 +223,7 @@ impl StoredState {
                 continue;
             }
 
-            // The mirror has only the oldest progress of all tables, so use the table's progress
+            // Format 1 has only the oldest progress of all tables, so use the table's progress
             // from before the downgrade if that is later. The exception is an
             // unfinished read of the earlier release, which the import marks as
             // `Repair::Requested`. An operator may have asked that read to send older
@@ -246,7 +246,7 @@ impl StoredState {
         state
     }
 
-    /// Returns the OIDs of the tables in the state row, and of those in the mirror if a format 1
+    /// Returns the OIDs of the tables in the state row, and of those in the relay row if a format 1
     /// release wrote last.
     pub fn table_oids(&self) -> Vec<u32> {
         let mut oids = self.saved_state.as_ref().map_or_default(State::table_oids);
@@ -258,8 +258,8 @@ impl StoredState {
 
     /// Returns whether the relay currently reads the slot or the tables.
     pub fn source(&self) -> Source {
-        let mirrored = if self.row.polls() { Source::Tables } else { Source::Slot };
-        self.current_state().map_or(mirrored, |state| state.checkpoint.source)
+        let in_format_1 = if self.row.polls() { Source::Tables } else { Source::Slot };
+        self.current_state().map_or(in_format_1, |state| state.checkpoint.source)
     }
 
     /// Whether the server has another system identifier than the stored one, after `pg_upgrade` or

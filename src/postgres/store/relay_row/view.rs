@@ -1,13 +1,13 @@
 //! Reads a relay's stored state together with its tables and its slot, and reconciles them in
 //! memory. Commands and a starting session thus see the same state. Nothing is written here.
 
+use super::missing::no_relay_failure;
 use super::stored::StoredState;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::state::{Repair, State};
 use crate::postgres::table::{Catalog, CatalogCache};
-use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -57,9 +57,12 @@ impl RelayView {
 
     /// Like [`Self::read`], but fails if the relay has no stored state.
     pub async fn require(session: &SqlSession, source: &PostgresConfig) -> Result<Self, Failure> {
-        Self::read(session, source)
-            .await?
-            .ok_or_else(|| no_relay_failure(source.slot.as_deref().unwrap_or_default()))
+        match Self::read(session, source).await? {
+            Some(view) => Ok(view),
+            None => {
+                Err(no_relay_failure(session, source.slot.as_deref().unwrap_or_default()).await)
+            }
+        }
     }
 
     /// Uses the stored progress although it appears to come from a dump, in which case it is
@@ -102,9 +105,4 @@ impl RelayView {
         }
         self.state.reconcile(source, &self.catalog);
     }
-}
-
-pub fn no_relay_failure(slot: &str) -> Failure {
-    Failure::fixable(format!("`pgoutbox.relay` has no relay with slot `{slot}`"))
-        .fix(format!("`{INIT}`"))
 }

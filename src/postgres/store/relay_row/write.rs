@@ -1,7 +1,7 @@
 //! Writes a relay's two rows in `pgoutbox.relay`, for the running relay and for commands such as
 //! `init` and `recover`.
 //!
-//! The relay row holds the epoch, the lease and the mirror.
+//! The relay row holds the epoch and the lease.
 //!
 //! The state row holds the state in the current format. It reuses the columns, so that an upgrade
 //! needs no DDL: `polled` is the checkpoint, `resend` is the registry, and `epoch` is the ID of the
@@ -15,7 +15,6 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio_postgres::types::ToSql;
 
-use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
 use super::salt;
 use super::stored::{StoredState, is_original_sql};
 use crate::config::PostgresConfig;
@@ -42,17 +41,14 @@ const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local";
 
 const LOCK_RELAY_ROW: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
 
-/// Inserts the relay row. It sets only the columns that even the oldest version of the table
-/// (format 0) has. The timeline is informational, and is 1 until [`set_timeline`] updates it.
-/// `created_at` is set only if the relay created the slot (`$3`).
+/// Inserts the relay row. The timeline is informational, and is 1 until [`set_timeline`] updates
+/// it. `created_at` is set only if the relay created the slot (`$3`).
 const CREATE_RELAY: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at)
 SELECT $1, system_identifier::text, 1, $2::text::pg_lsn, CASE WHEN $3 THEN now() END FROM pg_control_system()
 ON CONFLICT DO NOTHING RETURNING slot";
 
-/// Inserts the state row. Its system identifier is empty, so a format 1 release takes the row for a
-/// relay of another server, with unknown progress. That release's retention therefore deletes no
-/// outbox rows that this relay may still need.
+/// Inserts the state row, with placeholders in the columns that describe a relay row's server.
 const CREATE_STATE: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
 VALUES ($1 || '/state', '', 0, '0/0', NULL) ON CONFLICT DO NOTHING";
@@ -64,18 +60,21 @@ UPDATE pgoutbox.relay
 SET system_identifier = (SELECT system_identifier::text FROM pg_control_system()), home = tableoid
 WHERE slot = $1";
 
+/// Clears the progress of format 1, which the state row replaces. Nothing updates these columns, so
+/// their values would become wrong, and would be imported if the state row were ever lost.
+const CLEAR_FORMAT_1: &str = "\
+UPDATE pgoutbox.relay
+SET published_to = NULL, published_at = NULL, published_of = NULL, polled = NULL, slot_limit = NULL
+WHERE slot = $1";
+
 /// Writes the state in three steps, each of which runs only if the one before it found its row:
 ///
 /// 1. `owner` locks the relay row, if the epoch and the server match. It is always locked before
 ///    the state row.
 /// 2. `state` updates the state row. If the transaction ID `$3` is given, that transaction must
 ///    have written the row last.
-/// 3. `mirror` updates the mirror and the lease in the relay row, if the caller owns the epoch.
-///
-/// The mirror consists of the snapshot of the processed rows (`published_to`), its time
-/// (`published_at`), a fingerprint of each table's membership in the publication (`published_of`)
-/// and the polling state (`polled`). `slot_limit`, format 1's bound on the slot's position, is set
-/// to NULL. The lease is `held_by` and `held_until`.
+/// 3. `lease` updates the lease in the relay row, if the caller owns the epoch. It also sets
+///    `updated_at`, which shows when a stopped relay was last active.
 ///
 /// The final `set_config` has the same effect as [`LOCAL_COMMIT`].
 ///
@@ -92,12 +91,11 @@ WITH owner AS MATERIALIZED (
     WHERE slot = $1 || '/state' AND EXISTS (SELECT FROM owner)
       AND ($3::bigint IS NULL OR epoch = $3 AND $is_original$)
     RETURNING epoch
-), mirror AS (
+), lease AS (
     UPDATE pgoutbox.relay
-    SET published_to = $7::text::pg_snapshot, published_at = coalesce($8::text::timestamptz, created_at, 'epoch'),
-        published_of = coalesce($9, published_of), polled = $10, slot_limit = NULL, updated_at = now(),
-        held_by = CASE WHEN $12::bigint IS NULL THEN held_by ELSE $11 END,
-        held_until = coalesce(clock_timestamp() + $12::bigint * interval '1 second', held_until)
+    SET held_by = CASE WHEN $8::bigint IS NULL THEN held_by ELSE $7 END,
+        held_until = coalesce(clock_timestamp() + $8::bigint * interval '1 second', held_until),
+        updated_at = now()
     WHERE slot = $1 AND $6 AND EXISTS (SELECT FROM state)
 )
 SELECT epoch, set_config('synchronous_commit', 'local', true) FROM state";
@@ -115,8 +113,7 @@ pub(in crate::postgres::store) struct StateWrite<'a> {
     pub(in crate::postgres::store) last_writer_xid: Option<i64>,
     /// Whether to write the registry as well as the checkpoint.
     pub(in crate::postgres::store) has_new_registry: bool,
-    /// Whether the caller has taken ownership of the relay. Only the owner writes the mirror and
-    /// the lease.
+    /// Whether the caller has taken ownership of the relay. Only the owner writes the lease.
     pub(in crate::postgres::store) owns_epoch: bool,
     /// How long this process holds the lease from now on. Zero releases the lease, and `None`
     /// leaves it unchanged.
@@ -137,14 +134,10 @@ impl StateWrite<'_> {
         let checkpoint =
             to_json(&Checkpoint { version: NEWEST_FORMAT, ..state.checkpoint.clone() })?;
         let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
-        // These fill the column `published_of`. They derive from the registry, so they are written
-        // only together with it.
-        let fingerprints =
-            self.has_new_registry.then(|| to_json(&mirrored_fingerprints(state))).transpose()?;
         let lease_seconds = self.lease.map(|lease| lease.as_secs().cast_signed());
         let holds_lease = lease_seconds.is_some_and(|seconds| seconds > 0);
 
-        let parameters: [&(dyn ToSql + Sync); 12] = [
+        let parameters: [&(dyn ToSql + Sync); 8] = [
             // $1 to $3 are the preconditions.
             &self.slot,
             &self.epoch,
@@ -152,13 +145,9 @@ impl StateWrite<'_> {
             // $4 and $5 are the state.
             &checkpoint,
             &registry,
-            // $6 says whether to update the relay row, and $7 to $10 are the mirror.
+            // $6 says whether to update the relay row.
             &self.owns_epoch,
-            &mirrored_snapshot(state).map(ToString::to_string),
-            &state.checkpoint.at,
-            &fingerprints,
-            &mirrored_polling(state),
-            // $11 and $12 are the holder and the duration of the lease.
+            // $7 and $8 are the holder and the duration of the lease.
             &holds_lease.then(|| ThisProcess::new().name),
             &lease_seconds,
         ];
@@ -200,7 +189,7 @@ impl<'a> StateTransaction<'a> {
 
     /// Raises the epoch, which fences any running session, binds the state to this server, and
     /// applies table renames. Returns the proof of ownership, which is required to write parked
-    /// events.
+    /// events. The caller must write `state` before it commits.
     pub async fn take_ownership(
         &mut self,
         state: &mut State,
@@ -212,6 +201,7 @@ impl<'a> StateTransaction<'a> {
         session_catalog.remembered_messages = state.registry.remembered_messages();
         claim.catalog = Arc::new(session_catalog);
         self.session.query(WRITING, BIND_TO_SERVER, &[&self.slot]).await?;
+        self.session.query(WRITING, CLEAR_FORMAT_1, &[&self.slot]).await?;
         state.checkpoint.epoch = Some(claim.epoch);
 
         let mut renames = Vec::new();

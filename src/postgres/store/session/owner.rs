@@ -124,7 +124,7 @@ impl StateOwner {
                 server_run,
                 last_writer_xid: Some(self.writer_xid),
                 has_new_registry,
-                // Only the owner's writes also update the lease, and the mirror.
+                // Only the owner's writes also update the lease.
                 owns_epoch: true,
                 lease: Some(self.lease),
             };

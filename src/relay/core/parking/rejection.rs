@@ -22,7 +22,6 @@ use crate::config::RejectionPolicy;
 use crate::outbox::{OutboxEvent, Place, Transaction};
 use crate::primitives::failure::{Failure, FailureClass, FailureScope};
 use crate::primitives::window::WindowReservation;
-use crate::relay::backend::Storage;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
@@ -363,9 +362,6 @@ impl Parker {
                 cx.receipts.add_discarded(row, cx.now, || dropped_by(route, failure.error_code()));
                 None
             }
-            // The store is unusable until an operator acts, so the event can be neither parked nor
-            // stored as dead.
-            _ if matches!(self.storage, Storage::Unavailable(_)) => Some(ParkedState::Halted),
             (RejectionPolicy::DeadLetter(_), true) => {
                 // A dead letter is sent under this pseudo-route. If it is rejected too, it must not
                 // be counted twice.

@@ -73,7 +73,7 @@ impl Parker {
     ) {
         if let ParkedRequest::Locate(filter) = &request {
             effects.reply = Some(Ok(self.locate(cx, filter)));
-        } else if let Storage::Ephemeral(failure) | Storage::Unavailable(failure) = &self.storage {
+        } else if let Storage::Ephemeral(failure) = &self.storage {
             effects.reply = Some(Err(failure.clone()));
         } else if request == ParkedRequest::Resend {
             // The operator has already stored the resend. The request only tells the resender to

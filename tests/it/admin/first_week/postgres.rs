@@ -4,9 +4,9 @@ use std::fs;
 
 use serde_json::json;
 
-use super::Deployment;
-use super::Reporter::{Check, Init, InitWarning, Run, Status};
+use super::Reporter::{Check, Init, Run, Status};
 use super::deployment::CREATE_OUTBOX;
+use super::{Deployment, Fix};
 use crate::support::{Certificates, Server};
 
 cases! {
@@ -28,21 +28,21 @@ cases! {
         given: Deployment::initialized(),
         mistake: mistype_slot,
         reported_by: Run("was never created"),
-        apply: Deployment::change_configuration,
+        apply: correct_slot,
     }
 
     the_slot_is_mistyped_at_an_init {
         given: Deployment::initialized(),
         mistake: mistype_slot,
         reported_by: Init("may be undelivered"),
-        apply: Deployment::change_configuration,
+        apply: correct_slot,
     }
 
     the_slot_is_mistyped_at_an_init_without_rows {
         given: Deployment::initialized(),
         mistake: mistype_slot_of_empty_outbox,
         reported_by: Init("is used by the relay"),
-        apply: Deployment::change_configuration,
+        apply: correct_slot,
     }
 
     the_slot_is_mistyped_for_polling {
@@ -53,7 +53,7 @@ cases! {
             mistype_slot(it).await;
         },
         reported_by: Check("has no stored position"),
-        apply: Deployment::change_configuration,
+        apply: correct_slot,
     }
 
     the_slot_is_mistyped_at_an_init_for_polling {
@@ -64,36 +64,7 @@ cases! {
             mistype_slot(it).await;
         },
         reported_by: Init("may be undelivered"),
-        apply: Deployment::change_configuration,
-    }
-
-    the_slot_is_mistyped_at_an_init_for_polling_without_rows {
-        given: Deployment::before_init(),
-        mistake: async |it| {
-            it.set("source.postgres.mode", "table");
-            it.init().await;
-            mistype_slot_of_empty_outbox(it).await;
-        },
-        reported_by: InitWarning("nearly the name"),
-        apply: async |it, fix| {
-            it.commit_events(&["a"]).await;
-            it.change_configuration(fix.clone()).await;
-            it.run_commands(fix).await;
-            let relays = "SELECT string_agg(slot, ' ') FROM pgoutbox.relay WHERE slot !~ '/'";
-            assert_eq!(it.database.sql().value(relays).await.unwrap(), it.database.name());
-        },
-    }
-
-    the_slot_is_mistyped_for_a_status_column {
-        given: Deployment::before_init(),
-        mistake: async |it| {
-            it.sql("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
-            it.set("source.postgres.mode", "table");
-            it.init().await;
-            mistype_slot(it).await;
-        },
-        reported_by: Init("by status column"),
-        apply: Deployment::change_configuration,
+        apply: correct_slot,
     }
 
     the_outbox_is_not_created {
@@ -283,6 +254,13 @@ cases! {
             it.init().await;
         },
     }
+}
+
+/// Sets `slot` to the name of the only relay, which the fix must list.
+async fn correct_slot(deployment: &mut Deployment, fix: Fix) {
+    let slot = deployment.database.name().to_owned();
+    fix.assert_says(&format!("relays (`{slot}`), correct `source.postgres.slot`"));
+    deployment.set("source.postgres.slot", slot);
 }
 
 async fn mistype_slot(deployment: &mut Deployment) {

@@ -12,8 +12,6 @@ pub(super) enum Reporter {
     Check(&'static str),
     /// `init` fails, although the administrator runs it.
     Init(&'static str),
-    /// `init` succeeds, but prints a warning.
-    InitWarning(&'static str),
     /// `run` refuses to start.
     Run(&'static str),
     /// The status of the running relay lists a problem.
@@ -29,13 +27,6 @@ impl Reporter {
             Self::Init(words) => {
                 let arguments = ["--url", &deployment.database.admin_url()];
                 fix_of_failed_command(deployment, "init", &arguments, words)
-            }
-            Self::InitWarning(words) => {
-                let arguments = ["--url", &deployment.database.admin_url()];
-                let output = Relay::command(&deployment.settings, "init", &arguments);
-                assert!(output.status.success(), "{output:?}");
-                let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-                Fix::new(text.lines().find(|line| line.contains(words)).expect(&text))
             }
             Self::Run(words) => {
                 let refusal = Refusal::from_run(&deployment.settings, &[]).await;

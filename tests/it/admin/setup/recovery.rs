@@ -28,9 +28,10 @@ async fn the_printed_fix_recovers_from_a_dropped_slot(server: Server) {
         let began = sql.value("SELECT now()").await.unwrap();
         table.insert(sql, 1..=3).await;
         relay.wait_printed(3).await;
-        // `published_at` is the time of the relay's stored progress.
+        // The checkpoint in the column `polled` has the time of the stored progress in `at`.
         let has_stored_progress = format!(
-            "SELECT published_at > '{began}' FROM pgoutbox.relay WHERE slot = current_database()"
+            "SELECT (polled::jsonb ->> 'at')::timestamptz > '{began}' FROM pgoutbox.relay
+             WHERE slot = current_database() || '/state'"
         );
         wait_until("the rows to be recorded as processed", async || {
             // This writes WAL, so that the relay has a new position to confirm.
@@ -186,9 +187,12 @@ async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     let sql = database.sql();
     DEFAULT_TABLE.insert(sql, 1..=1).await;
     relay.wait_printed(1).await;
-    // The relay has stored progress once its latest snapshot (`published_to`) differs from its
-    // initial one (`published_from`).
-    let has_stored_progress = "SELECT published_to::text <> published_from::text FROM pgoutbox.relay WHERE slot = current_database()";
+    // The relay has stored progress once the snapshot in its checkpoint differs from its initial
+    // one (`published_from`).
+    let has_stored_progress =
+        "SELECT state.polled::jsonb #>> '{progress,snapshot}' <> relay.published_from::text
+        FROM pgoutbox.relay JOIN pgoutbox.relay AS state ON state.slot = relay.slot || '/state'
+        WHERE relay.slot = current_database()";
     wait_until("the row to be known as processed", async || {
         // This writes WAL, so that the relay has a new position to confirm.
         sql.run("SELECT pg_logical_emit_message(true, 'x', 'x')").await;

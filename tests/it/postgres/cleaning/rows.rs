@@ -88,11 +88,12 @@ async fn rows_are_deleted_once_an_older_open_transaction_has_ended(server: Serve
     other.run("BEGIN; SELECT pg_current_xact_id()").await;
     insert_expired_rows(&database, 5).await;
     relay.wait_for_log(&["keeping expired rows", "the open transaction of pid"]).await;
-    // `published_at` is when the relay last stored its progress. Wait until it has stored none for
-    // a while, to prove that the end of the open transaction alone makes it record the rows as
-    // processed.
+    // The checkpoint's `at` is when the relay last stored its progress. Wait until it has stored
+    // none for a while, to prove that the end of the open transaction alone makes it record the
+    // rows as processed.
     let progress_is_idle =
-        "SELECT 1 FROM pgoutbox.relay WHERE published_at < now() - interval '6 seconds'";
+        "SELECT 1 FROM pgoutbox.relay WHERE slot = current_database() || '/state'
+         AND (polled::jsonb ->> 'at')::timestamptz < now() - interval '6 seconds'";
     wait_until("the progress to stay idle", async || database.sql().value(progress_is_idle).await)
         .await;
     other.run("COMMIT").await;

@@ -231,10 +231,10 @@ async fn streamed_rows_are_not_redelivered_when_polling_by_status_column(server:
     }
     reader.read_count(50);
 
-    // The stored progress, a snapshot in `published_to`, covers the rows shortly after their
+    // The stored progress, a snapshot in the checkpoint, covers the rows shortly after their
     // delivery.
-    let all_processed = "SELECT bool_and(pg_visible_in_snapshot(xmin::text::xid8, published_to))
-                     FROM outbox, (SELECT published_to FROM pgoutbox.relay) AS relay";
+    let all_processed = "SELECT bool_and(pg_visible_in_snapshot(xmin::text::xid8, (polled::jsonb #>> '{progress,snapshot}')::pg_snapshot))
+                     FROM outbox, (SELECT polled FROM pgoutbox.relay WHERE slot = current_database() || '/state') AS state";
     wait_until("every row to count as processed", async || {
         (database.sql().value(all_processed).await.as_deref() == Some("t")).then_some(())
     })

@@ -142,8 +142,7 @@ async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) 
     expect_equal(&fixture.rows_left_after_clean("outbox_2").await.len(), &0)
 }
 
-/// The second relay's row filter matches no row, but its stored progress, the snapshot
-/// `published_to`, must still advance.
+/// The second relay's row filter matches no row, but its stored progress must still advance.
 async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("CREATE PUBLICATION second FOR TABLE outbox WHERE (type = 'other') WITH (publish = 'insert')").await;
     let second = fixture.second_relay_settings();
@@ -155,7 +154,8 @@ async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> Sce
 
     fixture.insert_event(1).await;
     expect_first_deliveries(&relay, &[1]).await?;
-    fixture.wait_for_sql("SELECT bool_and(pg_visible_in_snapshot(xid, published_to)) FROM outbox, pgoutbox.relay").await;
+    let sees_every_row = "(SELECT bool_and(pg_visible_in_snapshot(xid, (checkpoint #>> '{progress,snapshot}')::pg_snapshot)) FROM outbox)";
+    fixture.wait_for_stored_state(sees_every_row).await;
     fixture.clean_until_empty("outbox").await;
 
     // Both relays must then become idle: one relay's writes of its state must not cause writes by

@@ -63,10 +63,10 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
     let settings = Settings::new(&target, &fixture.topics);
     Relay::init_skipping_rows(&settings, &target_url);
 
-    // The copied rows must be visible in `published_to`, the snapshot that records the relay's
-    // progress. Otherwise, a backfill after the loss of the new slot would deliver them again.
-    let count_unprocessed = "SELECT count(*) FROM outbox, pgoutbox.relay
-                  WHERE NOT pg_visible_in_snapshot(xid, published_to)";
+    // The copied rows must be visible in the snapshot that records the relay's progress. Otherwise,
+    // a backfill after the loss of the new slot would deliver them again.
+    let count_unprocessed = "SELECT sum((NOT pg_visible_in_snapshot(xid, (polled::jsonb #>> '{progress,snapshot}')::pg_snapshot))::int)
+                  FROM outbox, pgoutbox.relay WHERE slot ~ '^[^/]+/state$'";
     assert_eq!(sql.value(count_unprocessed).await.as_deref(), Some("0"));
     let _relay = Relay::streaming(&settings).await;
     insert_on(sql, 4..=6).await;

@@ -11,7 +11,7 @@ use crate::support::{Server, Settings};
 on_postgres!(
     another_count_than_the_stored_one_is_refused,
     another_column_than_the_stored_one_is_refused,
-    a_mistyped_slot_is_corrected_to_the_name_of_the_set,
+    an_unknown_slot_gets_a_list_of_the_relays,
     a_column_outside_the_ordering_key_is_refused,
     an_unsupported_key_type_is_refused,
     logical_messages_are_refused,
@@ -42,16 +42,17 @@ async fn another_column_than_the_stored_one_is_refused(server: Server) {
     assert!(relay.whole_log().contains("aggregate_id"));
 }
 
-/// The fix must name the `slot` of the configuration, which lacks the suffix of a shard's slot.
-async fn a_mistyped_slot_is_corrected_to_the_name_of_the_set(server: Server) {
+/// The fix must name the `slot` of the configuration, which lacks the suffix of a shard's slot,
+/// and name it only once.
+async fn an_unknown_slot_gets_a_list_of_the_relays(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let mut set = fixture.init_set(2);
     let name = fixture.database.name();
-    set.settings = set.settings.with("source.postgres.slot", format!("x{name}"));
+    set.settings = set.settings.with("source.postgres.slot", "unrelated");
     let mut relay = set.start_shard(0);
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     let output = relay.whole_log();
-    assert!(output.contains(&format!("change `x{name}` to `{name}` in")), "{output}");
+    assert!(output.contains(&format!("this database's relays (`{name}`)")), "{output}");
 }
 
 async fn a_column_outside_the_ordering_key_is_refused(server: Server) {
