@@ -36,7 +36,7 @@ test-slow: ## Run the remaining tests: faults, Cassandra, the browser and older 
 	@dev/check-host slow
 	@dev/test $(if $(SHARD),--shard '$(SHARD)') slow $(FILTER)
 
-test-upgrade: ## Build each earlier release from git history and upgrade from it under load
+test-upgrade: ## Build the previous release from git history, upgrade from it under load, and roll back
 	dev/test-upgrade
 
 test-hosts: ## Run the demo and the tests in new minimal Debian 12 and 13 systems (requires root; HOSTS=, HOSTS_COMMIT=)

@@ -1,8 +1,8 @@
-//! Tests the upgrade to the current binary from each released commit in
-//! `tests/upgrade/releases.txt`.
+//! Tests that the current binary opens the data of each release in `tests/upgrade/releases.txt`,
+//! and can take turns with the previous release, which is the last one there.
 //!
-//! The module `live` runs the released binaries (`make test-upgrade`). The module `stored` needs
-//! neither those binaries nor git history. It starts from the schema and state that each release
+//! The module `live` runs that release's binary (`make test-upgrade`). The module `stored` needs
+//! neither a released binary nor git history. It starts from the schema and state that each release
 //! wrote, which `dev/test-upgrade record` saves in `tests/upgrade`. The module `cassandra` does the
 //! same for a Cassandra source.
 //!
@@ -26,7 +26,7 @@
 //! | `stored_pause` | Makes a release leave a pause, and checks that the current binary obeys it |
 //! | `fixture` | Saves the schema and state of a stopped release as SQL, and loads them into another server |
 //! | `scenario` | Writes numbered events for the live tests, and checks for missing, reordered and duplicate deliveries |
-//! | `record` | Runs each released binary to produce the files in `tests/upgrade` |
+//! | `record` | Runs a released binary to produce its files in `tests/upgrade` |
 
 mod release;
 mod unfinished_work;

@@ -8,14 +8,12 @@
 //! The outbox's column `seq` numbers its rows from 1. In `pgoutbox.relay`, the column `resend`
 //! holds the stored state, despite its name.
 //!
-//! The submodules test the same property when a `backfill` overlaps the stream, during a `resend`,
-//! and across an upgrade of pgoutbox or a `rollback` to an earlier release. The commands that
-//! they run print the key as `order/a`. Without flags, `pgoutbox resend` waits for the current
-//! resend.
+//! The submodules test the same property when a `backfill` overlaps the stream, and during a
+//! `resend`. The commands that they run print the key as `order/a`. Without flags,
+//! `pgoutbox resend` waits for the current resend.
 
 mod backfill;
 mod resend;
-mod rollback;
 
 use std::sync::Arc;
 

@@ -300,11 +300,9 @@ impl Deployment {
     /// they are parked, the payments keep the confirmed position from advancing.
     pub(super) async fn wait_until_settled(&self, history: &History) {
         self.wait_for_orders(history);
-        if self.release.parks_and_resends() {
-            let payments = history.of_type("payment").len();
-            let parked = format!("SELECT count(DISTINCT id) = {payments} FROM pgoutbox.parked");
-            self.wait_until_true(&parked).await;
-        }
+        let payments = history.of_type("payment").len();
+        let parked = format!("SELECT count(DISTINCT id) = {payments} FROM pgoutbox.parked");
+        self.wait_until_true(&parked).await;
     }
 
     /// Lets Kafka accept payments, and waits until nothing is parked and the resend has ended.

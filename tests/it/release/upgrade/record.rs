@@ -1,4 +1,4 @@
-//! Records the upgrade fixtures in `tests/upgrade`. It runs each released binary, stops it with
+//! Records the upgrade fixtures in `tests/upgrade`. It runs one released binary, stops it with
 //! work unfinished, and saves its schema and state. The tests in `stored.rs` and `cassandra.rs`
 //! load these fixtures, and check that the current binary resumes from them.
 
@@ -24,16 +24,18 @@ async fn polling_fixtures_are_recorded() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes to tests/upgrade: dev/test-upgrade record"]
 async fn cassandra_fixtures_are_recorded() {
-    for release in Release::all_with_full_fixtures() {
+    let release = Release::selected_for_recording();
+    if release.has_full_fixtures() {
         cassandra::record(release).await;
     }
 }
 
 async fn record_all(mode: Mode) {
-    for release in Release::all_supporting(mode) {
+    let release = Release::selected_for_recording();
+    if release.supports(mode) {
         record(release, mode, /* shards */ 1).await;
     }
-    for release in Release::all_with_full_fixtures() {
+    if release.has_full_fixtures() {
         record(release, mode, fixture::SHARDS).await;
     }
 }

@@ -34,28 +34,40 @@ pub(super) enum Mode {
 impl Release {
     /// The first release, which supports neither parking, polling nor resends.
     pub(super) const FIRST: Self = Self("08730b5");
-    const FIRST_WITH_STATE_FORMAT_2: Self = Self("c3383a2");
     const FIRST_WITH_RECEIPTS: Self = Self("536c7c07");
     const FIRST_WITH_SCHEDULE: Self = Self("c7366a4d");
-    pub(super) const LAST_WITHOUT_PAUSE: Self = Self("3f6b1437");
-    /// The last release whose instances neither list each other nor forward requests.
-    pub(super) const LAST_WITHOUT_INSTANCE_LIST: Self = Self("d0cc09b1");
+    const LAST_WITHOUT_PAUSE: Self = Self("3f6b1437");
+    const LAST_WITHOUT_INSTANCE_LIST: Self = Self("d0cc09b1");
     const LAST_WITHOUT_FULL_FIXTURES: Self = Self("f3683194");
 
-    /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE`
-    /// selects only that release.
-    pub(super) fn all_supporting(mode: Mode) -> impl Iterator<Item = Self> {
-        let all = include_str!("../../../upgrade/releases.txt").lines().map(Self);
-        let selected_commit = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
-        let all =
-            all.filter(move |release| selected_commit.is_empty() || selected_commit == release.0);
-        all.filter(move |release| mode == Mode::Wal || *release != Self::FIRST)
+    /// Returns all releases, oldest first.
+    fn all() -> impl DoubleEndedIterator<Item = Self> {
+        include_str!("../../../upgrade/releases.txt").lines().map(Self)
     }
 
-    /// Returns the selected releases for which [`Self::has_full_fixtures`] holds, oldest first.
+    /// Returns the latest release, which is the only one that must run beside the current binary.
+    pub(super) fn previous() -> Self {
+        Self::all().next_back().unwrap()
+    }
+
+    /// Returns the release whose fixtures `dev/test-upgrade record` rewrites.
+    pub(super) fn selected_for_recording() -> Self {
+        let commit = env::var("PGOUTBOX_RELEASE").expect("run `dev/test-upgrade record`");
+        Self::all().find(|release| release.0 == commit).expect("the commit is not a release")
+    }
+
+    /// Returns the releases that support `mode`, oldest first.
+    pub(super) fn all_supporting(mode: Mode) -> impl Iterator<Item = Self> {
+        Self::all().filter(move |release| release.supports(mode))
+    }
+
+    /// Returns the releases for which [`Self::has_full_fixtures`] holds, oldest first.
     pub(super) fn all_with_full_fixtures() -> impl Iterator<Item = Self> {
-        // Every release supports WAL mode.
-        Self::all_supporting(Mode::Wal).filter(|release| release.has_full_fixtures())
+        Self::all().filter(|release| release.has_full_fixtures())
+    }
+
+    pub(super) fn supports(self, mode: Mode) -> bool {
+        mode == Mode::Wal || self != Self::FIRST
     }
 
     pub(super) fn parks_and_resends(self) -> bool {
@@ -63,10 +75,10 @@ impl Release {
     }
 
     pub(super) fn has_receipts(self) -> bool {
-        self.supports_state_format(2) && self != Self::FIRST_WITH_STATE_FORMAT_2
+        !["08730b5", "a9d4912", "2892459", "c3383a2"].contains(&self.0)
     }
 
-    pub(super) fn has_schedule(self) -> bool {
+    fn has_schedule(self) -> bool {
         self.has_receipts() && self != Self::FIRST_WITH_RECEIPTS
     }
 
@@ -92,20 +104,7 @@ impl Release {
         self.has_pauses() && !earlier.contains(&self)
     }
 
-    pub(super) fn supports_state_format(self, format: u32) -> bool {
-        format <= self.state_format()
-    }
-
-    /// Returns the version of the stored state's format that the release writes.
-    pub(super) fn state_format(self) -> u32 {
-        match self.0 {
-            "08730b5" => 0,
-            "a9d4912" | "2892459" => 1,
-            _ => 2,
-        }
-    }
-
-    /// Returns the path of the release's binary, which `make test-upgrade` builds.
+    /// Returns the path of the release's binary, which `dev/test-upgrade` builds.
     pub(super) fn binary(self) -> PathBuf {
         let directory = env::var_os("PGOUTBOX_RELEASES");
         PathBuf::from(directory.expect("PGOUTBOX_RELEASES is not set: run `make test-upgrade`"))

@@ -1,5 +1,5 @@
 //! Provides [`Scenario`], the fixture of the live upgrade tests. A test writes numbered events, and
-//! runs a released binary and the current one in turn, both delivering to standard output. The
+//! runs the previous release and the current one in turn, both delivering to standard output. The
 //! scenario collects their output, and checks it for missing, reordered and duplicate events.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,6 @@ const CREATE_TABLES: &str = "
 
 pub(super) struct Scenario {
     pub(super) database: Database,
-    pub(super) release: Release,
     settings: Settings,
     /// Maps the number of each event that must be delivered to its ordering key.
     pub(super) expected: BTreeMap<u32, String>,
@@ -33,8 +32,7 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    pub(super) async fn new(release: Release, mode: Mode) -> Self {
-        eprintln!("{release:?}, {mode:?}");
+    pub(super) async fn new(mode: Mode) -> Self {
         let database = Database::create(Server::Oldest, "upgrade").await;
         database.sql().run(CREATE_TABLES).await;
         let mut settings = Settings::stdout(&database)
@@ -42,7 +40,7 @@ impl Scenario {
         if mode == Mode::Polling {
             settings = settings.with("source.postgres.mode", "table");
         }
-        Self { database, release, settings, expected: BTreeMap::new(), delivered: Vec::new() }
+        Self { database, settings, expected: BTreeMap::new(), delivered: Vec::new() }
     }
 
     pub(super) fn set_tables(&mut self, tables: Value) {
@@ -58,7 +56,7 @@ impl Scenario {
     /// Returns the settings that run the released binary.
     pub(super) fn released_settings(&self) -> Settings {
         let mut settings = self.current_settings();
-        settings.program = self.release.binary();
+        settings.program = Release::previous().binary();
         settings
     }
 
@@ -139,12 +137,9 @@ impl Scenario {
 
         // Wait until no table is pinned, which means that all backfills have ended. Despite its
         // name, the JSON column `resend` also stores each table's progress, in which `pin`
-        // is an object while the table is pinned. An old schema lacks that column. Reading
-        // it through `to_jsonb` then gives NULL instead of an error, and `IS NOT FALSE`
-        // counts NULL as "not pinned".
+        // is an object while the table is pinned.
         self.wait_until_true(
-            "SELECT bool_and(NOT resend @? '$.tables.*.pin ? (@.type() == \"object\")') IS NOT FALSE
-             FROM (SELECT to_jsonb(relay) -> 'resend' AS resend FROM pgoutbox.relay) AS state",
+            "SELECT bool_and(NOT resend @? '$.tables.*.pin ? (@.type() == \"object\")') FROM pgoutbox.relay",
         )
         .await;
         self.stop(relay, "TERM").await;

@@ -1,5 +1,5 @@
-//! Tests upgrades from the recorded schema and state of each release, without running the released
-//! binaries.
+//! Tests that the recorded state of each release opens whole, and that the current binary then
+//! delivers its parked events. No released binary runs.
 //!
 //! `fixture::load` restores a recorded state. The newer releases have also left a [`StoredPause`]
 //! and a [`StoredHistory`] in theirs, and [scheduled events](stored_schedule). The slot of an
@@ -7,22 +7,19 @@
 
 use serde_json::Value;
 
-use super::deployment::{
-    Deployment, SEEDED_SHIPMENTS, run_successfully, stop_cleanly, traced_state,
-};
+use super::deployment::{Deployment, SEEDED_SHIPMENTS, run_successfully, traced_state};
 use super::release::{Mode, Release};
 use super::renamed_key::StoredHistory;
 use super::stored_pause::StoredPause;
 use super::unfinished_work::UnfinishedWork;
 use super::{fixture, stored_schedule};
-use crate::support::{Database, Relay, Server, wait_until};
+use crate::support::{Refusal, Relay, Server};
 
 on_postgres!(
     wal_relays_resume_from_released_state,
     polling_relays_resume_from_released_state,
     wal_shards_resume_from_released_state,
     polling_shards_resume_from_released_state,
-    a_rollback_to_the_first_release_causes_a_backfill,
     a_newer_state_format_is_refused,
 );
 
@@ -50,37 +47,9 @@ async fn polling_shards_resume_from_released_state(server: Server) {
     }
 }
 
-/// Imitates with SQL what the first release does to the database after a rollback. The `live` tests
-/// run the real binary.
-async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
-    let deployment = Deployment::new(server, Release::FIRST, Mode::Wal).await;
-    let database = &deployment.database;
-    fixture::load(&deployment).await;
-    // The backfill needs the column `seq` to send the rows in order.
-    database.sql().run("ALTER TABLE outbox ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
-    deployment.migrate();
-    let relays = deployment.start_current().await;
-    // Wait until the relay has stored its progress, which sets the column `published_to`.
-    deployment.wait_until_true("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
-    stop_cleanly(relays).await;
-
-    // Imitate the first release, which advances the slot past some events and updates the relay's
-    // row, but stores no progress. The current binary cannot tell whether those events were
-    // delivered, so it must backfill them.
-    let mut history = Deployment::workload(5).run(database).await;
-    advance_slot(database).await;
-    database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now() WHERE slot = current_database()").await;
-    // These later events are still in the slot.
-    history.merge(Deployment::workload(5).run(database).await);
-    let relays = deployment.start_current().await;
-    deployment.assert_delivered(&history);
-    stop_cleanly(relays).await;
-}
-
 async fn a_newer_state_format_is_refused(server: Server) {
     for mode in [Mode::Wal, Mode::Polling] {
-        let deployment =
-            Deployment::new(server, Release::all_supporting(mode).last().unwrap(), mode).await;
+        let deployment = Deployment::new(server, Release::previous(), mode).await;
         let database = &deployment.database;
         let settings = &deployment.current_settings;
         fixture::load(&deployment).await;
@@ -100,21 +69,8 @@ async fn a_newer_state_format_is_refused(server: Server) {
     }
 }
 
-/// Advances the slot to the current end of the WAL, as soon as no walsender uses it.
-async fn advance_slot(database: &Database) {
-    let end = database.wal_end().await;
-    let advance = format!(
-        "SELECT (pg_replication_slot_advance(slot_name, '{end}')).end_lsn >= '{end}'
-         FROM pg_replication_slots WHERE slot_name = current_database() AND NOT active"
-    );
-    wait_until("the slot to advance", async || {
-        database.sql().value(&advance).await.filter(|is_past| is_past == "t")
-    })
-    .await;
-}
-
 /// Loads the recorded state of `release`, and checks that the current binary resumes before and
-/// after the migration.
+/// after `init`. Only the first release's state needs `init` before the first start.
 async fn assert_resumes_from_recorded_state(
     server: Server,
     release: Release,
@@ -144,7 +100,13 @@ async fn assert_resumes_from_recorded_state(
     };
     let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
-    // First replace only the binary, without migrating the schema. Events that the release
+    if release == Release::FIRST {
+        let refusal = Refusal::from_run(&deployment.current_settings, /* arguments */ &[]).await;
+        assert!(refusal.fix.contains("pgoutbox init"), "{refusal:?}");
+        deployment.migrate();
+    }
+
+    // Start the current binary, whose role cannot migrate the schema. Events that the release
     // delivered are not in the history, and must not arrive.
     let mut history = write_events().await;
     if deployment.has_schedule {
@@ -170,18 +132,11 @@ async fn assert_resumes_from_recorded_state(
         unfinished_work.assert_finished(&deployment.current_settings).await;
     }
 
-    // Migrate the schema while the relay runs. If the relay started on the first release's schema,
-    // it must have warned once that `pgoutbox init` is needed. The schemas of later releases
-    // cause no such warning.
+    // Migrate the schema while the relay runs.
     deployment.migrate();
     history.merge(write_events().await);
     deployment.wait_for_orders(&history);
-    let warnings = stop_and_collect_init_warnings(relays).await;
-    let expected_warnings = match release {
-        Release::FIRST => 1,
-        _ => 0,
-    };
-    assert_eq!(warnings.len(), expected_warnings, "{warnings:#?}");
+    assert_eq!(stop_and_collect_init_warnings(relays).await, Vec::<String>::new());
 
     // Restart on the migrated schema.
     if deployment.has_schedule {

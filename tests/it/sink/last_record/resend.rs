@@ -60,7 +60,7 @@ impl Fixture {
     /// Asserts that the key `a` has ended on the event `newest`, and that no key is listed as
     /// incomplete.
     #[track_caller]
-    pub(super) fn assert_key_ends_on(&self, newest: u32) {
+    fn assert_key_ends_on(&self, newest: u32) {
         assert_eq!(
             self.accepted.lock().iter().rfind(|n| **n < FIRST_OTHER_KEY_EVENT),
             Some(&newest)

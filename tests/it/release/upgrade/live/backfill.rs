@@ -13,15 +13,13 @@ use crate::release::upgrade::deployment::run_successfully;
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
-// Each scenario runs in the listed modes, for every release whose state format is at least
-// `min_state_format`.
 scenarios! {
-    a_backfill_of_existing_rows_resumes: min_state_format = 1, wal = Wal, polling = Polling;
-    a_filtered_backfill_resumes: min_state_format = 1, wal = Wal, polling = Polling;
-    the_backfill_filter_does_not_apply_to_later_rows: min_state_format = 1, wal = Wal, polling = Polling;
-    the_backfill_after_a_lost_slot_resumes: min_state_format = 1, wal = Wal;
-    a_backfill_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
-    a_pinned_table_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
+    a_backfill_of_existing_rows_resumes: wal = Wal, polling = Polling;
+    a_filtered_backfill_resumes: wal = Wal, polling = Polling;
+    the_backfill_filter_does_not_apply_to_later_rows: wal = Wal, polling = Polling;
+    the_backfill_after_a_lost_slot_resumes: wal = Wal;
+    a_backfill_survives_a_rollback: wal = Wal, polling = Polling;
+    a_pinned_table_survives_a_rollback: wal = Wal, polling = Polling;
 }
 
 /// A backfill stores its cursor after each page of 5,000 rows, so this many events take it past its
@@ -85,11 +83,10 @@ async fn a_backfill_survives_a_rollback(mut scenario: Scenario) {
         .await;
     scenario.insert_events("outbox", "live", 9001..=9010).await;
 
-    // A release whose state format is older than version 2 restarts the backfill, so wait until it
-    // has passed the first page again. The others continue from the stored cursor, so only
-    // their halt is awaited.
-    let sent_again = if scenario.release.state_format() < 2 { EVENTS_PAST_FIRST_PAGE } else { 0 };
-    scenario.stop(run_until_halted(scenario.released_settings(), sent_again).await, "TERM").await;
+    // The release continues from the stored cursor, so only its halt is awaited.
+    scenario
+        .stop(run_until_halted(scenario.released_settings(), /* count */ 0).await, "TERM")
+        .await;
     // At worst, the rollback and the second upgrade each repeat all 6,500 early events.
     scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 2 * 6500).await;
 }
@@ -115,8 +112,7 @@ async fn a_pinned_table_survives_a_rollback(mut scenario: Scenario) {
     scenario.run_sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
     let clean = Relay::command(&scenario.released_settings(), "clean", &["--keep", "1m"]);
     assert!(clean.status.success(), "{clean:?}");
-    // All 10 rows must still exist, unless the release has delivered them, which a release that
-    // knows the current state format can do.
+    // All 10 rows must still exist, unless the release has delivered them.
     let left = scenario.database.sql().value("SELECT count(*) FROM app.outbox2").await.unwrap();
     assert!(
         left == "10" || (1..=10).all(|n| scenario.delivered.contains(&n)),

@@ -7,7 +7,7 @@ use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
 scenarios! {
-    parked_events_keep_their_renamed_key_through_a_rollback: min_state_format = 2, wal = Wal, polling = Polling;
+    parked_events_keep_their_renamed_key_through_a_rollback: wal = Wal, polling = Polling;
 }
 
 /// Only the release runs `init`, and the relay's role owns nothing, so the upgrade cannot depend on
@@ -31,9 +31,8 @@ async fn parked_events_keep_their_renamed_key_through_a_rollback(mut scenario: S
     scenario.insert_events("outbox", "live", 4..=6).await;
     stop_once_all_are_parked(&mut scenario, relay).await;
 
-    // A release before 0.7.0 discards the column history, and needs a configuration that matches
-    // the table. It may not recognize the old rows' keys, so during this rollback, the release gets
-    // a route that matches no event, and can only park.
+    // Roll back with a configuration that has the new name. The release gets a route that matches
+    // no event, so that it can only park.
     scenario.set_tables(json!([{"table": "app.outbox"}]));
     let unused_route = json!([{"match": {"event_type": "unused"}, "sink": "out"}]);
     let relay = Relay::streaming(&scenario.released_settings().with("routes", unused_route)).await;

@@ -12,7 +12,7 @@ use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, wait_until};
 
 scenarios! {
-    receipts_stay_valid_and_required: min_state_format = 2, wal = Wal, polling = Polling;
+    receipts_stay_valid_and_required: wal = Wal, polling = Polling;
 }
 
 /// Selects a JSON array of the receipt horizon of each table, followed by the relay's own. Version
@@ -24,10 +24,6 @@ SELECT jsonb_path_query_array(resend, '$.tables.*.horizon.horizon') || (resend #
 FROM pgoutbox.relay WHERE slot ~ '^[^/]+/state$' AND polled::jsonb -> 'version' = '2'";
 
 async fn receipts_stay_valid_and_required(mut scenario: Scenario) {
-    if !scenario.release.has_receipts() {
-        return;
-    }
-
     // A receipt depends on its row's creation time. `app.outbox` has that time in the default
     // column, `created_at`, and `app.outbox2` in the column that its `retention` setting names.
     scenario.run_sql(

@@ -1,8 +1,5 @@
 //! Tests that pending scheduled events survive upgrades and rollbacks, including a rollback to a
-//! release that does not support scheduling.
-//!
-//! `scenarios!` runs each test in WAL mode and with polling, for every release whose stored state
-//! has at least the format version `min_state_format`.
+//! configuration without scheduling.
 
 use serde_json::json;
 
@@ -10,8 +7,8 @@ use crate::release::upgrade::scenario::Scenario;
 use crate::support::Relay;
 
 scenarios! {
-    pending_events_wait_for_the_next_upgrade: min_state_format = 2, wal = Wal, polling = Polling;
-    a_schedule_table_created_by_a_release_keeps_working: min_state_format = 2, wal = Wal, polling = Polling;
+    pending_events_wait_for_the_next_upgrade: wal = Wal, polling = Polling;
+    a_schedule_table_created_by_a_release_keeps_working: wal = Wal, polling = Polling;
 }
 
 const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_app_outbox";
@@ -63,9 +60,6 @@ async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
 }
 
 async fn a_schedule_table_created_by_a_release_keeps_working(mut scenario: Scenario) {
-    if !scenario.release.has_schedule() {
-        return;
-    }
     scenario.set_tables(json!([{"table": "app.outbox", "schedule": true}]));
     scenario.init(&scenario.released_settings(), &[]);
     scenario

@@ -1,23 +1,22 @@
-//! Tests that the current binary takes over from an earlier release that is stopped, killed or
-//! still running, without losing or reordering events.
+//! Tests that the current binary takes over from the previous release, which is stopped, killed or
+//! still running, and that this release takes over again, without losing or reordering events.
 
 use serde_json::json;
 
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, postgres_client, run_to_end};
 
-// Each scenario runs in the listed source modes, for every release whose stored state has format
-// version `min_state_format` or later.
 scenarios! {
-    after_a_kill: min_state_format = 0, wal = Wal, polling = Polling;
-    in_a_rolling_update: min_state_format = 0, wal = Wal, polling = Polling;
-    in_a_rolling_update_that_adds_a_table: min_state_format = 0, wal = Wal, polling = Polling;
-    with_an_unreadable_table: min_state_format = 1, polling = Polling;
-    with_a_status_column: min_state_format = 1, polling = Polling;
-    without_seq_and_xid: min_state_format = 0, wal = Wal;
-    with_a_schema_publication: min_state_format = 0, wal = Wal;
-    after_the_released_init_script: min_state_format = 1, wal = Wal, polling = Polling;
-    after_the_current_init_script: min_state_format = 1, wal = Wal, polling = Polling;
+    after_a_kill: wal = Wal, polling = Polling;
+    in_a_rolling_update: wal = Wal, polling = Polling;
+    in_a_rolling_update_that_adds_a_table: wal = Wal, polling = Polling;
+    in_a_rolling_rollback: wal = Wal, polling = Polling;
+    with_an_unreadable_table: polling = Polling;
+    with_a_status_column: polling = Polling;
+    without_seq_and_xid: wal = Wal;
+    with_a_schema_publication: wal = Wal;
+    after_the_released_init_script: wal = Wal, polling = Polling;
+    after_the_current_init_script: wal = Wal, polling = Polling;
 }
 
 async fn after_a_kill(mut scenario: Scenario) {
@@ -40,6 +39,21 @@ async fn in_a_rolling_update_that_adds_a_table(mut scenario: Scenario) {
     scenario.init(&scenario.current_settings(), &[]);
     scenario.insert_events("outbox2", "live", 101..=110).await;
     upgrade_through_standby(scenario, old).await;
+}
+
+/// The release must continue from the state row alone. If it took the relay row for its progress,
+/// it would repeat the first 10 events.
+async fn in_a_rolling_rollback(mut scenario: Scenario) {
+    let old = init_and_start_release(&mut scenario).await;
+    scenario.stop(old, "TERM").await;
+    let mut new = Relay::streaming(&scenario.current_settings()).await;
+    let mut old = Relay::start(&scenario.released_settings());
+    old.wait_state("standby").await;
+    scenario.insert_events("outbox", "live", 11..=20).await;
+    scenario.wait_delivered(&mut new).await;
+    assert!(old.printed().is_empty());
+    scenario.stop(new, "TERM").await;
+    scenario.finish_allowing_duplicates(old, /* max_duplicates */ 0).await;
 }
 
 /// The release cannot read the second table, and the current binary must not skip that table's
@@ -81,8 +95,6 @@ async fn with_a_schema_publication(scenario: Scenario) {
 }
 
 /// The database is set up with the SQL script that the release's `init --print` outputs.
-/// `min_state_format = 1` excludes the first release, whose script sometimes fails on a busy
-/// server.
 async fn after_the_released_init_script(mut scenario: Scenario) {
     run_psql_script(
         &scenario,
