@@ -139,13 +139,7 @@ impl Walk<'_> {
     }
 
     fn exemption_of_relay(&self, relay: usize) -> Option<&'static str> {
-        if self.options.old_binary.is_some() {
-            Some("earlier releases lack this guarantee")
-        } else if self.relays[relay].dropped {
-            Some("the relay was dropped")
-        } else {
-            None
-        }
+        self.relays[relay].dropped.then_some("the relay was dropped")
     }
 
     /// Exempts a key whose last record is a duplicate of an event from before its table was

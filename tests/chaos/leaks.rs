@@ -54,11 +54,6 @@ impl Walk<'_> {
 /// rejects the relay's writes to the first table: moves of scheduled events, marks and deletions.
 /// Returns whether the action was possible.
 pub fn quote_rows(walk: &mut Walk, _relay_index: usize) -> Result<bool> {
-    // The action needs the schedule table, from which the relays move due events to the first
-    // table.
-    if !walk.has_schedule() {
-        return Ok(false);
-    }
     walk.end_all_faults()?;
     let name = walk.tables[0].name.clone();
     let sqlstate = walk.pick(&SQLSTATES).unwrap_or_default();

@@ -19,7 +19,7 @@
 //! | Tenant | A table that matches the pattern `tenant_*.outbox` |
 //! | Link | The proxy between the relays and PostgreSQL or a sink. A sink's link has the sink's index |
 //! | Live relay | A relay that `pgoutbox drop` has not removed, whether or not it is running |
-//! | Old binary | The earlier release in `CHAOS_OLD_BIN`, which a walk may upgrade from and roll back to |
+//! | Old binary | The previous release, in `CHAOS_OLD_BIN`, which a walk may upgrade from and roll back to |
 //! | Totals | The counters of the final report, by section and name |
 //!
 //! | Module | Purpose |

@@ -114,11 +114,6 @@ impl Walk<'_> {
                 self.record_exposure(relay, Some(table), Exposure::TableRead);
             }
         }
-
-        // The old binary creates its slot only after the backfill.
-        if sends_existing && self.runs_old_binary {
-            self.record_exposure(relay, ALL_SOURCES, Exposure::Gap);
-        }
         Ok(())
     }
 

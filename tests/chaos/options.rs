@@ -23,7 +23,7 @@ pub struct Options {
     pub has_uuid_tables: bool,
     /// The pgoutbox executable under test.
     pub binary: PathBuf,
-    /// An earlier release to upgrade from and roll back to.
+    /// The previous release, to upgrade from and roll back to.
     pub old_binary: Option<PathBuf>,
     pub log_dir: PathBuf,
     /// How long a settle point waits without progress.
@@ -35,9 +35,7 @@ impl Options {
         let seeds = required_env("CHAOS_SEED").or_else(|_| required_env("CHAOS_SEEDS"));
         let faults = env_or("CHAOS_FAULTS", "all");
         let old_binary = required_env("CHAOS_OLD_BIN").ok().map(absolute).transpose()?;
-        // Earlier releases are known to fail unless the database has its default settings.
-        let database =
-            env_or("CHAOS_DATABASE", if old_binary.is_some() { "default" } else { "random" });
+        let database = env_or("CHAOS_DATABASE", "random");
         let has_uuid_tables = match env_or("CHAOS_TABLES", "random").as_str() {
             "random" => false,
             "uuid" if old_binary.is_none() => true,

@@ -43,9 +43,7 @@ impl Walk<'_> {
             // The newest event is always traced. It was written at this settle point, so no fault
             // can have lost its receipt.
             for &number in sampled.into_iter().chain(settled.last()) {
-                // An earlier release stores no receipts, so a walk that runs one requires none.
-                let must_have_receipt =
-                    Some(&number) == settled.last() && self.options.old_binary.is_none();
+                let must_have_receipt = Some(&number) == settled.last();
                 self.check_trace(relay, number, must_have_receipt)?;
             }
         }
@@ -80,10 +78,6 @@ impl Walk<'_> {
         // the next search. Between two searches, it pauses for 10 s plus 100 times a search's
         // duration.
         let waited = self.run_command(relay, &["wait", "--timeout", "90s"], 2 * LONG_TIMEOUT_MS)?;
-        // An earlier release that lacks the command `wait` has no receipts either.
-        if waited.text.contains("unrecognized subcommand") {
-            return Ok(false);
-        }
         if waited.code != Some(0) {
             return Err(format!(
                 "stuck: `wait` fails although nothing is owed (r{relay})\n{}",
@@ -92,12 +86,8 @@ impl Walk<'_> {
             .into());
         }
 
-        // Receipts may be disabled in two cases. A relay that was upgraded stores them only after
-        // `init` and a restart. And `init` does not enable them if the database has another
-        // publication `FOR ALL TABLES`.
-        let may_lack_receipts =
-            self.options.old_binary.is_some() || self.scenario.database.all_tables;
-        if may_lack_receipts
+        // `init` does not enable receipts if the database has another publication `FOR ALL TABLES`.
+        if self.scenario.database.all_tables
             && self
                 .run_command(relay, &["audit"], LONG_TIMEOUT_MS)?
                 .text

@@ -105,9 +105,6 @@ impl Walk<'_> {
         cause: &str,
         backlog: &[usize],
     ) -> Result {
-        if self.is_exempt_for_old_binary() {
-            return Ok(());
-        }
         let started = Instant::now();
         loop {
             self.start_missing_instances(relay)?;
@@ -180,9 +177,6 @@ impl Walk<'_> {
     /// Waits until no instance lists an ended problem, and the instances of each shard agree on the
     /// active one. Every fault must have ended, and every event must be delivered or skipped.
     pub fn check_problems_have_ended(&mut self) -> Result {
-        if self.is_exempt_for_old_binary() {
-            return Ok(());
-        }
         self.check_no_loss_is_reported()?;
         let started = Instant::now();
         for relay in self.live_relays() {
@@ -291,9 +285,6 @@ impl Walk<'_> {
         &mut self,
         operations: impl FnOnce(&mut Self) -> Result<bool>,
     ) -> Result<bool> {
-        if self.is_exempt_for_old_binary() {
-            return operations(self);
-        }
         let earlier_alerts = self.logged_critical_alerts()?;
         let has_earlier_loss = self.may_report_earlier_loss()?;
         if !operations(self)? {
@@ -384,15 +375,6 @@ impl Walk<'_> {
             }
         }
         Ok(alerts)
-    }
-
-    /// Returns whether the walk may run an earlier release, and then counts the omitted check.
-    fn is_exempt_for_old_binary(&mut self) -> bool {
-        let is_exempt = self.options.old_binary.is_some();
-        if is_exempt {
-            self.totals.add(EXEMPTIONS, "any check: a walk with the old binary", 1);
-        }
-        is_exempt
     }
 
     fn has_running_standby(&self, relay: usize) -> bool {

@@ -120,12 +120,6 @@ impl Walk<'_> {
     /// Fails if a relay lists a key or a table as incomplete, and no disturbance explains the
     /// entry's cause. For example, the cause `rerouted` requires a change of the routes.
     pub fn check_incomplete_lists(&mut self) -> Result {
-        // Skip the check if the walk also runs an earlier release (`old_binary`). That release
-        // keeps no such list, and can leave an unfinished resend to the current release
-        // without a record of its progress.
-        if self.options.old_binary.is_some() {
-            return Ok(());
-        }
         for relay in self.live_relays() {
             // A relay named `r0` stores the list as JSON in an extra row of the state table, under
             // the name `r0/keys/state`. The JSON is in the column `polled`, whether the

@@ -79,13 +79,9 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Draws a shape, which is pollable if `polled` is set. `for_old_binary` says that the walk
-    /// also runs an earlier release of pgoutbox, so the shapes on which released versions lose
-    /// events are avoided.
-    pub fn random(rng: &mut StdRng, polled: bool, for_old_binary: bool) -> Self {
+    /// Draws a shape, which is pollable if `polled` is set.
+    pub fn random(rng: &mut StdRng, polled: bool) -> Self {
         let layouts = [Layout::Plain, Layout::Plain, Layout::Partitioned, Layout::Inherited];
-        // An earlier release does not get the last layout, which is inheritance.
-        let layout_count: usize = if for_old_binary { 3 } else { 4 };
         let mark = [
             StatusColumn::None,
             StatusColumn::None,
@@ -97,19 +93,19 @@ impl Shape {
         let polls_by_snapshot = polled && mark == StatusColumn::None;
         let ids = [IdKind::Uuid, IdKind::Composite, IdKind::Serial, IdKind::Serial]
             [rng.random_range(0..4)];
-        let nulls = rng.random_bool(0.25) && !for_old_binary;
+        let nulls = rng.random_bool(0.25);
 
         Self {
             xid: rng.random_bool(0.6) || polls_by_snapshot,
             seq: rng.random_bool(0.8) || polls_by_snapshot,
             mark,
-            ids: if for_old_binary { IdKind::Uuid } else { ids },
+            ids,
             // A table with NULLs in `xid` always uses `created_at`, the name by which the relay
             // detects a creation time. Without that time, the relay cannot tell an updated old row
             // from a new one, and sends it again.
             time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
             nulls,
-            layout: layouts[rng.random_range(0..layout_count)],
+            layout: layouts[rng.random_range(0..layouts.len())],
         }
     }
 

@@ -80,9 +80,6 @@ pub fn stop_table(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Performs a few ordinary operations while events flow.
 pub fn routine(walk: &mut Walk, relay: usize) -> Result<bool> {
-    if walk.options.old_binary.is_some() {
-        return Ok(false);
-    }
     settle_and_pick_table(walk, relay)?;
     let operations = ORDINARY_OPERATIONS.sample(&mut walk.rng, OPERATIONS_PER_ROUTINE);
     let operations = Vec::from_iter(operations.copied());

@@ -26,7 +26,7 @@ impl Walk<'_> {
     fn migrate(&mut self, table: usize, clauses: &[&str]) -> Result<bool> {
         let mut names = vec![self.tables[table].name.as_str()];
         // Only the first table has a schedule table.
-        if table == 0 && self.has_schedule() {
+        if table == 0 {
             names.insert(0, SCHEDULE_TABLE);
         }
         let mut sql = String::new();
@@ -52,10 +52,8 @@ impl Walk<'_> {
     /// Renames a random column of `table` for a few steps, and returns whether that was possible.
     pub fn rename_random_column(&mut self, table: usize) -> Result<bool> {
         let column = self.pick(&EventColumn::ALL).ok_or("no column")?;
-        // Earlier releases follow no renames, and no relay can follow one in a table that it has
-        // never seen.
-        if self.options.old_binary.is_some()
-            || !self.tables[table].is_known_to_relays
+        // No relay can follow a rename in a table that it has never seen.
+        if !self.tables[table].is_known_to_relays
             || self.tables[table].new_column_names.contains_key(&column)
         {
             return Ok(false);
@@ -107,7 +105,7 @@ pub fn replace_column(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
     // In a walk with logical messages, the column is optional, so dropping it causes no column
     // hold.
-    if walk.options.old_binary.is_some() || walk.scenario.messages {
+    if walk.scenario.messages {
         return Ok(false);
     }
     // Let the relays record the columns that other actions have added. Otherwise the fix could

@@ -91,10 +91,9 @@ pub fn delete_oversized(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(is_deleted)
 }
 
-/// Writes an event that violates its JSON Schema. That is impossible in a walk with the old binary,
-/// whose configuration has no schemas.
+/// Writes an event that violates its JSON Schema.
 pub fn invalid(walk: &mut Walk, _: usize) -> Result<bool> {
-    Ok(walk.options.old_binary.is_none() && write_one_event(walk, Kind::Invalid(walk.generation))?)
+    write_one_event(walk, Kind::Invalid(walk.generation))
 }
 
 /// Deploys the next generation of the configuration, which makes the parked events deliverable.
@@ -168,7 +167,7 @@ pub fn retry(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Every event must still be delivered.
 pub fn attempt_limit(walk: &mut Walk, relay: usize) -> Result<bool> {
     let table = walk.pick_any_table();
-    if table.is_none() || walk.options.old_binary.is_some() {
+    if table.is_none() {
         return Ok(false);
     }
     // The first settle point resolves the undeliverable events of earlier actions, which would

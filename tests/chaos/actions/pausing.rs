@@ -54,8 +54,7 @@ impl ConfirmedPause {
 pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
     let is_paused = walk
         .has_fault(|fault| matches!(fault, Fault::Paused { relay: paused } if *paused == relay));
-    // An earlier release ignores pauses.
-    if is_paused || walk.options.old_binary.is_some() {
+    if is_paused {
         return Ok(false);
     }
 

@@ -63,9 +63,8 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Parks a backlog over many keys, ends the outage, and disturbs the relay while it delivers that
 /// backlog.
 pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // A polling relay retains no WAL, and the old binary may lack `wal_budget`.
-    let has_wal_budget = !walk.relays[relay].polls && walk.options.old_binary.is_none();
-    if !has_wal_budget {
+    // A polling relay retains no WAL, and so has no `wal_budget`.
+    if walk.relays[relay].polls {
         return Ok(false);
     }
     let Some(table) = walk.pick_any_table() else { return Ok(false) };

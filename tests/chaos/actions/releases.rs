@@ -3,7 +3,6 @@
 use rand::RngExt;
 
 use crate::Result;
-use crate::ledger::Exposure;
 use crate::walk::Walk;
 
 impl Walk<'_> {
@@ -16,11 +15,6 @@ impl Walk<'_> {
         self.runs_old_binary = use_old;
         self.log_detail(if use_old { "old binary" } else { "new binary" });
         for relay in self.live_relays() {
-            // A relay that converts the other release's stored state may start a backfill, which
-            // cannot keep every event in order. Recording this *exposure* tells the
-            // walk's order check to allow for that.
-            let all_tables = None;
-            self.record_exposure(relay, all_tables, Exposure::TableRead);
             // Most deployments are rolling ones, in which both releases run side by side for a
             // while. The exact share is arbitrary.
             if self.rng.random_bool(0.7) {
@@ -45,12 +39,10 @@ pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(upgraded)
 }
 
-/// Rolls back to the old binary. That binary cannot repair gaps or reroute parked events, so a
-/// settle point first ensures that there are none. The old binary also rejects the stored state of
-/// a shard, so this action is impossible while any relay is sharded.
+/// Rolls back to the old binary. A settle point first ensures that no gap or parked event is left,
+/// as the changelog's steps for a rollback require.
 pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
-    let is_sharded = walk.relays.iter().any(|relay| !relay.dropped && relay.shards > 1);
-    if walk.options.old_binary.is_none() || walk.runs_old_binary || is_sharded {
+    if walk.options.old_binary.is_none() || walk.runs_old_binary {
         return Ok(false);
     }
     walk.run_settle_point()?;

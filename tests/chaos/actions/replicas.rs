@@ -151,9 +151,7 @@ fn skip(walk: &mut Walk, relay: usize, number: usize) -> Result {
 fn pause(walk: &mut Walk, relay: usize) -> Result {
     let is_paused = walk
         .has_fault(|fault| matches!(fault, Fault::Paused { relay: paused } if *paused == relay));
-    // An earlier release ignores pauses.
-    let has_old_binary = walk.options.old_binary.is_some();
-    if is_paused || has_old_binary || can_delay_request(walk) {
+    if is_paused || can_delay_request(walk) {
         return Ok(());
     }
     let instances = &walk.relays[relay].instances;

@@ -27,19 +27,11 @@ pub const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_events";
 const REPORTED_RELAY: usize = 0;
 
 impl Walk<'_> {
-    /// Returns whether the relays have a schedule table. A walk with the old binary has none.
-    pub fn has_schedule(&self) -> bool {
-        self.options.old_binary.is_none()
-    }
-
     /// Drops the column `note` from the schedule table, and retries after a lock timeout. `note` is
     /// a spare column of the outbox, whose type other actions change. They leave the schedule
     /// table alone, so its copy of the column would no longer match.
     pub fn prepare_schedule(&mut self) -> Result {
-        while self.has_schedule()
-            && !self.execute_unless_locked(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP note"))?
-        {
-        }
+        while !self.execute_unless_locked(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP note"))? {}
         Ok(())
     }
 
@@ -59,9 +51,7 @@ impl Walk<'_> {
     pub fn await_empty_schedule(&mut self) -> Result {
         let began = Instant::now();
         let sql = format!("SELECT event_type, error FROM {SCHEDULE_TABLE}");
-        while self.has_schedule()
-            && let [row, ..] = &*self.sql.rows(&sql)?
-        {
+        while let [row, ..] = &*self.sql.rows(&sql)? {
             if began.elapsed() > self.options.timeout {
                 return Err(format!("stuck: a scheduled row remains: {row:?}").into());
             }
@@ -72,9 +62,6 @@ impl Walk<'_> {
 
     /// Returns the numbers of the events that no relay has moved to the outbox yet.
     pub fn still_scheduled(&self) -> Result<BTreeSet<usize>> {
-        if !self.has_schedule() {
-            return Ok(BTreeSet::new());
-        }
         let rows = self.sql.rows(&format!("SELECT event_type FROM {SCHEDULE_TABLE}"))?;
         Ok(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])).collect())
     }
@@ -128,10 +115,6 @@ impl Walk<'_> {
 
 /// Schedules six events, and makes three of them due within 3 s.
 pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
-    if !walk.has_schedule() {
-        return Ok(false);
-    }
-
     let first_table = Some(0);
     let mut batch = Batch::default();
     for _ in 0..6 {

@@ -32,8 +32,7 @@ fn schema_of_version(number: u32) -> Value {
 /// earlier one. One deployment also adds an encryption rule, and removes it again.
 pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     let table = walk.pick_any_table();
-    // A walk with the old binary has no routes with schemas.
-    if table.is_none() || walk.options.old_binary.is_some() {
+    if table.is_none() {
         return Ok(false);
     }
 

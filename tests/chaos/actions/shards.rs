@@ -64,12 +64,11 @@ fn is_step(line: &str) -> bool {
 }
 
 impl Walk<'_> {
-    /// Returns whether relays may have shards. They cannot with logical messages, or while the walk
-    /// runs an earlier release.
+    /// Returns whether relays may have shards. They cannot with logical messages.
     pub fn may_shard(&self) -> bool {
         // A run can be limited to some groups of actions.
         let is_enabled = self.options.enabled_actions.iter().any(|action| action.group == "shards");
-        is_enabled && !self.scenario.messages && !self.runs_old_binary
+        is_enabled && !self.scenario.messages
     }
 
     fn start_reshard(&mut self, relay: usize, to: u16) -> Result<Instance> {

@@ -199,8 +199,7 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
         .relays
         .iter()
         .any(|relay| !relay.dropped && relay.exposure(all_tables) == Some(Exposure::Gap));
-    // A walk with the old binary avoids the shapes on which that release loses events.
-    let shape = Shape::random(&mut walk.rng, must_be_pollable, walk.options.old_binary.is_some());
+    let shape = Shape::random(&mut walk.rng, must_be_pollable);
     let is_tenant = false;
     let table = walk.create_table(is_tenant, shape)?;
     walk.write_existing_rows(table)?;

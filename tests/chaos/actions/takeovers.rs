@@ -101,10 +101,6 @@ pub fn make_way(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 fn replace_active(walk: &mut Walk, relay: usize, cut: Cut, losses: &[Loss]) -> Result<bool> {
-    // Earlier releases keep their events in the client.
-    if walk.options.old_binary.is_some() {
-        return Ok(false);
-    }
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let action = walk.action;
     let loss = walk.pick(losses).ok_or("no way to lose the stream")?;

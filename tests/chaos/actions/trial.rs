@@ -16,12 +16,9 @@ const TRIAL_MILLISECONDS: u64 = 1200;
 pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     let name = format!("r{relay}");
     // A relay stores its state in the row `<slot>/state`. Skip the trial if there is none, because
-    // it would then set up a new relay. A walk with the old binary runs no trials, because the
-    // trial always uses the current binary, while the relay may be on the earlier release.
+    // it would then set up a new relay.
     let state_query = format!("SELECT 1 FROM pgoutbox.relay WHERE slot = '{name}/state'");
-    if walk.options.old_binary.is_some()
-        || walk.sql.rows(&state_query).unwrap_or_default().is_empty()
-    {
+    if walk.sql.rows(&state_query).unwrap_or_default().is_empty() {
         return Ok(());
     }
     let Some(table) = walk.tables.first().map(|table| table.name.clone()) else { return Ok(()) };

@@ -81,8 +81,7 @@ pub fn invalidate_blocked_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Begins an outage, and writes events until one of the relay's walsenders is blocked. Returns
 /// `None` if the action is impossible.
 fn block_walsender(walk: &mut Walk, relay: usize) -> Result<Option<Walsender>> {
-    // Earlier releases leave such a walsender blocked.
-    if walk.relays[relay].polls || walk.options.old_binary.is_some() {
+    if walk.relays[relay].polls {
         return Ok(None);
     }
     let Some(table) = walk.pick_any_table() else { return Ok(None) };
