@@ -103,9 +103,6 @@ impl Encryption {
 }
 
 /// libpq's `sslmode`, with libpq's meaning (PostgreSQL manual, "SSL Support").
-///
-/// With `Allow` and `Prefer`, a certificate that the configured CA file does not verify causes only
-/// a warning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SslMode {
     Disable,

@@ -3,14 +3,12 @@
 
 use openssl::ssl::SslRef;
 use openssl::x509::X509VerifyResult;
-use tracing::warn;
 
 use super::failures::untrusted_certificate_failure;
 use crate::postgres::client::settings::{Settings, SslMode};
 use crate::primitives::failure::Failure;
 
-/// Fails if `sslmode` requires a trusted chain and the server has none. In weaker modes, a chain
-/// that the configured CA file does not verify causes only a warning.
+/// Fails if the server has no trusted chain, although `sslmode` or a CA file asks for one.
 pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
     let encryption = &settings.encryption;
     let is_required = matches!(encryption.mode, SslMode::VerifyCa | SslMode::VerifyFull);
@@ -27,12 +25,5 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
     if result == X509VerifyResult::OK {
         return Ok(());
     }
-
-    let error = untrusted_certificate_failure(settings, result);
-    if is_required {
-        return Err(error);
-    }
-    // libpq would fall back to plaintext here, which protects less than unverified TLS.
-    warn!(%error, fix = error.known_fix(), "using TLS without verification, as `sslmode` allows");
-    Ok(())
+    Err(untrusted_certificate_failure(settings, result))
 }

@@ -12,7 +12,6 @@ use openssl::ssl::{
 };
 use openssl::x509::store::{X509Lookup, X509StoreBuilderRef};
 use openssl::x509::verify::X509VerifyFlags;
-use tracing::warn;
 
 use super::failures::{initialization_failure, summarize_errors};
 use super::{ALPN_PROTOCOL, TLS_FAILURE_CODE};
@@ -59,13 +58,9 @@ fn load_trust_store(
 ) -> Result<(), Failure> {
     let checks_revocation = encryption.checks_revocation();
     match (&encryption.root_cert, encryption.mode) {
-        (Some(path), mode) => {
+        (Some(path), _) => {
             let fix = "the file must contain a PEM certificate";
-            match load("sslrootcert", path, fix, || builder.set_ca_file(path)) {
-                // Under `sslmode=prefer`, an unusable CA file does not prevent the connection.
-                Err(error) if mode == SslMode::Prefer => warn!(%error, "ignoring the CA file"),
-                loaded => loaded?,
-            }
+            load("sslrootcert", path, fix, || builder.set_ca_file(path))?;
         }
         (None, SslMode::VerifyCa | SslMode::VerifyFull) => {
             add_system_roots(builder.cert_store_mut(), "sslrootcert")?;

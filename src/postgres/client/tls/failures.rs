@@ -11,7 +11,7 @@ use openssl::ssl::{self, SslRef};
 use openssl::x509::X509VerifyResult;
 
 use super::TLS_FAILURE_CODE;
-use crate::postgres::client::settings::{Settings, SslMode};
+use crate::postgres::client::settings::Settings;
 use crate::primitives::failure::Failure;
 
 // These are OpenSSL's reason codes.
@@ -26,10 +26,8 @@ const INTERNAL_ERROR_ALERT: i32 = ALERT_REASON_OFFSET + 80;
 /// Builds the failure for a handshake that has ended with `error`.
 pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
     // Report an untrusted certificate instead of `error`, because the peer that caused `error` may
-    // not be the intended server. `sslmode=prefer` never rejects a certificate, so it needs no such
-    // check.
+    // not be the intended server.
     if session.peer_certificate().is_some()
-        && settings.encryption.mode != SslMode::Prefer
         && let Err(untrusted) = super::chain::verify(settings, session)
     {
         return untrusted;

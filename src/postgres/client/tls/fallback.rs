@@ -19,9 +19,9 @@ pub struct Fallback {
 
 impl Fallback {
     /// Plans the second attempt after a failed TLS handshake. Returns `failure` if the `sslmode`
-    /// allows none.
+    /// allows none, or if there is a CA file, whose verdict a plaintext connection would bypass.
     pub fn after_handshake(settings: &Settings, failure: Failure) -> Result<Self, Failure> {
-        if settings.encryption.mode != SslMode::Prefer {
+        if settings.encryption.mode != SslMode::Prefer || settings.encryption.root_cert.is_some() {
             return Err(failure);
         }
         warn!(server = %settings, error = %failure, fix = failure.known_fix(), "trying without TLS, as `sslmode=prefer` allows");

@@ -79,11 +79,8 @@ async fn server_certificates_are_verified_as_in_psql() {
     fixture.expect_verdict("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
     fixture.expect_verdict(VERIFY_CA, Refused).await;
     fixture.expect_verdict("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
-    // If verification fails under `prefer`, psql continues without TLS, whereas the relay warns and
-    // keeps TLS.
-    fixture
-        .expect_psql_and_relay(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted)
-        .await;
+    // If verification fails under `prefer`, psql continues without TLS, whereas the relay fails.
+    fixture.expect_psql_and_relay(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Refused).await;
 
     // OpenSSL takes a certificate with its issuer's subject for a self-signed one.
     fixture
@@ -170,8 +167,6 @@ async fn encryption_is_negotiated_as_in_psql() {
     fixture.expect_verdict_with_env(&[("PGGSSENCMODE", "require")], "", Refused).await;
     fixture.expect_verdict_with_env(&[("PGSSLCERTMODE", "require")], "", Refused).await;
     fixture.expect_verdict_with_env(&[("PGREQUIREAUTH", "scram-sha256")], "", Refused).await;
-    // Under the default mode, `prefer`, the relay only warns about a missing CA file.
-    fixture.expect_verdict("sslrootcert=$/missing", Encrypted).await;
 
     fixture.set_server_parameter("ssl_min_protocol_version", "TLSv1.3").await;
     let max_tls_1_2 = [("PGSSLMAXPROTOCOLVERSION", "TLSv1.2")];
@@ -234,6 +229,7 @@ async fn the_documented_differences_from_psql_exist() {
     let readable = "user=certified&sslcert=$/client.pem&sslkey=$/readable.pem";
     for (parameters, psql_verdict, relay_verdict) in [
         // psql ignores a missing file, and a CRL without a CA file, whereas the relay fails.
+        ("sslrootcert=$/missing", Encrypted, Refused),
         ("sslmode=require&sslrootcert=$/missing", Encrypted, Refused),
         ("sslcert=$/missing&sslkey=$/missing", Encrypted, Refused),
         (&format!("{VERIFY_FULL}&sslcrl=$/missing"), Encrypted, Refused),
