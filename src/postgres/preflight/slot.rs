@@ -15,8 +15,6 @@
 //! `Finding::from_failure_with_leading_subject` takes the subject from the start of the failure's
 //! message.
 
-use postgres_protocol::escape::escape_identifier;
-
 use super::decision::{self, Decision};
 use super::{Context, Preflight, recovery};
 use crate::config::SourceMode;
@@ -28,7 +26,7 @@ use crate::postgres::store::{RelayView, TableGap, TableState, UnprocessedRows, f
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
-use crate::report::finding::{Finding, Level};
+use crate::report::finding::Finding;
 
 const MAY_PARK_SQL: &str = "\
 SELECT bool_and(has_table_privilege('pgoutbox.parked', privilege))
@@ -209,9 +207,8 @@ pub async fn check_state_tables(context: &Context<'_>) -> Result<Option<Finding>
     }
 
     let write_check = store::check_writable(session).await;
-    let role = escape_identifier(&context.settings.user);
     if let Err(failure) = write_check {
-        let failure = store::explain_state_failure(failure, &context.settings.user);
+        let failure = store::explain_state_failure(failure);
         return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure)));
     }
 
@@ -219,7 +216,7 @@ pub async fn check_state_tables(context: &Context<'_>) -> Result<Option<Finding>
     let denied = || {
         let message =
             format!("role `{}` lacks read or write privileges on it", context.settings.user);
-        let fix = format!("`GRANT SELECT, INSERT, UPDATE, DELETE ON pgoutbox.parked TO {role}`");
+        let fix = format!("`{INIT} --url ADMIN` as an administrator");
         Finding::error("table `pgoutbox.parked`", message).fix(fix)
     };
     Ok((!may_park).then(denied))

@@ -2,7 +2,7 @@
 //!
 //! All relays of a database share the table `pgoutbox.parked`, and each role is granted all of it.
 //! A role is a *reader* if that shows it the events of an outbox that it cannot read otherwise. So
-//! only the role of a polling relay can be one. `init` refuses to grant the table to a new role if
+//! only the role of a polling relay can be one. `init` refuses to set up a new role or relay if
 //! there would be a reader, which can be the new role or an earlier one. Existing grants stay.
 //!
 //! Row-level security would be no remedy: after a change of role, the rows that it hides would look
@@ -46,7 +46,7 @@ END";
 /// Describes the readers that a relay's setup involves.
 #[derive(Deserialize)]
 pub struct Sharing {
-    /// Whether the relay's role cannot read `pgoutbox.parked` yet.
+    /// Whether the setup would add the readers, because the role or the relay is new.
     pub is_new: bool,
     /// The names of the readers, formatted for a message.
     readers: String,
@@ -71,7 +71,7 @@ impl Sharing {
         Ok(rows.into_iter().next())
     }
 
-    /// Returns the error for a new role.
+    /// Returns the error for a new role or relay.
     pub fn refusal(&self) -> Failure {
         Failure::fixable(REFUSAL_MESSAGE.replace("%s", &self.readers))
             .fix(REFUSAL_FIX.replace("%s", &self.consent_sql))

@@ -50,7 +50,9 @@ WITH parked AS (
 ), consent (statement) AS (
     SELECT format('GRANT SELECT ON %s TO %I', string_agg(quoted, ', ' ORDER BY quoted), rolname) FROM exposure GROUP BY rolname
 )
-SELECT is_new,
+-- Without a table to grant, the role's own grant on the parked events is the consent.
+SELECT is_new OR (NOT EXISTS (SELECT FROM pgoutbox.relay WHERE slot = $slot$)
+                  AND NOT EXISTS (SELECT FROM exposure WHERE quoted IS NULL)) AS is_new,
        (SELECT string_agg(DISTINCT format('`%s`', rolname), ', ') FROM exposure) AS readers,
        CASE WHEN EXISTS (SELECT FROM exposure WHERE quoted IS NULL)
             THEN format('GRANT SELECT ON pgoutbox.parked TO %I', $role$::text)

@@ -275,7 +275,7 @@ impl Tracker {
         debug!(%failure, "the source health check failed");
         self.consecutive_failures += 1;
         let since = *self.failing_since.get_or_insert(now);
-        let failure = explain_state_failure(failure, &self.config.role);
+        let failure = explain_state_failure(failure);
         // Operators are told that the state cannot be written only after a second failure in a row,
         // and only if the session stores state. A server that refuses connections because
         // it is shutting down does not count.

@@ -22,13 +22,13 @@ use std::sync::Arc;
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::failure::{Failure, FailureClass};
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
 use pgoutbox::internals::parked::{
     self, EPOCH_LOST, EpochClaim, ParkedEvent, ParkedState, ParkedTotals, Place, Refusal,
 };
 use pgoutbox::internals::postgres::{self, SqlSession};
 use pgoutbox::internals::timestamp::Timestamp;
-use pgoutbox::lsn::Lsn;
 
 use crate::support::{Database, Relay, Server, Settings, Sql, Topics, kafka_brokers};
 
@@ -342,7 +342,10 @@ async fn check_reports_a_missing_privilege_or_table_and_init_restores_it(server:
     let name = database.name();
     database.sql().run(&format!("REVOKE DELETE ON pgoutbox.parked FROM {name}")).await;
     let output = check();
-    assert!(output.contains("DELETE ON pgoutbox.parked TO"), "{output}");
+    assert!(
+        output.contains("lacks read or write") && output.contains("`pgoutbox init"),
+        "{output}"
+    );
     database.sql().run("DROP TABLE pgoutbox.parked").await;
     let output = check();
     assert!(output.contains("`pgoutbox.parked`") && output.contains("`pgoutbox init"), "{output}");

@@ -146,6 +146,36 @@ async fn a_polling_role_is_kept_from_a_streaming_relay_whichever_comes_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_relay_needs_consent_even_if_its_role_can_already_read_the_parked_events() {
+    let services = Services::start().await;
+    let database = &services.database;
+    init(database, &services.polling("shop"), &[]).await;
+    let payroll = services.streaming("payroll").await;
+    database.sql().run("GRANT pg_read_all_data TO payroll").await;
+
+    let consent = services.expect_refusal(&payroll, &[]).await;
+    assert_eq!(consent, "GRANT SELECT ON payroll.outbox TO shop");
+    database.sql().run(&consent).await;
+    init(database, &payroll, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_prints_no_grant_that_would_avoid_the_refusal() {
+    let services = Services::start().await;
+    init(&services.database, &services.polling("payroll"), &[]).await;
+    let shop = services.polling("shop");
+    let grant_state = "GRANT USAGE ON SCHEMA pgoutbox TO shop;
+                       GRANT SELECT, INSERT, UPDATE ON pgoutbox.relay TO shop";
+    for sql in ["SELECT", grant_state] {
+        services.database.sql().run(sql).await;
+        let output = run_command(&shop, "check", &[]).await;
+        assert!(!output.success && output.stdout.contains("pgoutbox init"), "{output:?}");
+        let grants_state = |span: &&str| span.starts_with("GRANT") && span.contains("pgoutbox");
+        assert_eq!(output.stdout.split('`').find(grants_state), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_a_table_to_grant_consent_names_the_parked_events() {
     let services = Services::start().await;
     // The stored state of this relay lists no tables, because it has never run.
