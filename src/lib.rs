@@ -18,8 +18,6 @@ mod admin;
 mod service;
 pub mod cli;
 
-pub use primitives::lsn;
-
 /// Exposes internal items to the project's own tests, fuzzers and benchmarks. Release builds omit
 /// this module.
 #[cfg(feature = "internals")]
@@ -53,6 +51,9 @@ pub mod internals {
     }
     pub mod failure {
         pub use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
+    }
+    pub mod lsn {
+        pub use crate::primitives::lsn::Lsn;
     }
     pub mod metrics {
         pub use crate::primitives::metrics::families::{Family, families};

@@ -96,15 +96,14 @@ fn read_answer(
 
 /// Prints `warning` as one line on standard error, and then [counts down](count_down).
 pub(super) fn warn_and_count_down(warning: &str, skips_countdown: bool) {
-    print_warning(&[warning]);
+    print_warning(warning);
     count_down(skips_countdown);
 }
 
-/// Prints one warning on standard error. Each of `lines` stays one line, whatever it contains.
-pub(super) fn print_warning(lines: &[impl AsRef<str>]) {
-    let lines = Vec::from_iter(lines.iter().map(|line| escape(line.as_ref())));
+/// Prints `warning` on standard error. It stays one line, whatever it contains.
+pub(super) fn print_warning(warning: &str) {
     // A failed write means that no person is reading, which is no reason to stop the command.
-    writeln!(io::stderr(), "warning: {}", lines.join("\n")).ok();
+    writeln!(io::stderr(), "warning: {}", escape(warning)).ok();
 }
 
 /// Blocks for [`COUNTDOWN_SECONDS`] if standard error is a terminal, so that the user can press

@@ -156,7 +156,7 @@ fn run_trial(arguments: RunArgs, url: &Secret) -> Result<(), Failure> {
     if !plan.warnings.is_empty() {
         let skips_countdown = yes;
         for warning in &plan.warnings {
-            prompt::print_warning(&[warning]);
+            prompt::print_warning(warning);
         }
         prompt::count_down(skips_countdown);
     }

@@ -419,8 +419,7 @@ fn parse_properties(
             continue;
         }
         // librdkafka strips `topic.` from a name that it does not know, which would bypass the
-        // check above. Releases before 0.3.0 accepted such names, so they are ignored with
-        // a warning instead of being rejected.
+        // check above. Such a name is therefore never passed on.
         if let Some(reason) = name.strip_prefix("topic.").and_then(forbidden_reason) {
             warn!(fix = "remove the property", "ignoring the Kafka property `{name}`: {reason}");
             continue;

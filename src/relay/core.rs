@@ -489,8 +489,7 @@ impl<'a> Core<'a> {
         self.parker.release_live(&mut self.cx, delayed);
         let unsettled = self.unsettled();
         if unsettled > 0 && !grace.is_zero() {
-            // JSON logs keep the field's earlier name, `unsettled`. Text logs show only `events`.
-            info!(events = unsettled, unsettled, ?grace, "waiting for acknowledgements");
+            info!(events = unsettled, ?grace, "waiting for acknowledgements");
         }
         self.cx.shutdown.begin(reason, self.cx.now.instant + grace);
         effects.status = Some(self.status().snapshot());

@@ -40,7 +40,7 @@
 //! | `synchronous` | Make a commit wait for a synchronous standby |
 //! | `commands` | Run `pgoutbox` commands at arbitrary moments |
 //! | `token` | Delete the stored token, which the commands need |
-//! | `releases` | Upgrade from an earlier release, and roll back to it |
+//! | `releases` | Upgrade from the previous release, and roll back to it |
 //!
 //! `trial` is a helper that runs `pgoutbox run --url` under the name of a stopped relay.
 
@@ -93,7 +93,7 @@ pub struct Action {
 
 impl Action {
     /// Returns whether the action may run while the relays use the old binary. The other actions
-    /// trigger known bugs of earlier releases, which lose or reorder events.
+    /// can trigger known bugs of that release, which lose or reorder events.
     pub fn suits_old_binary(&self) -> bool {
         ["processes", "writes", "releases"].contains(&self.group)
             || ["unrouted", "retry", "rolling_restart", "standby", "clean"].contains(&self.name)

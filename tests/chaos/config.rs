@@ -42,15 +42,13 @@ impl Walk<'_> {
         if let Some(events) = relay.window {
             source["window"] = json!({"events": events});
         }
-        if relay.streams_large_transactions && self.options.old_binary.is_none() {
+        if relay.streams_large_transactions {
             source["large_transactions"] = json!("stream");
         }
-        if self.options.old_binary.is_none() {
-            source["wal_budget"] = json!("1MiB");
-            // With `scenario.messages`, the walk also writes events as logical messages. They have
-            // no row, so a backfill could not recover them after the loss of the slot.
-            source["on_slot_lost"] = json!(if self.scenario.messages { "halt" } else { "recover" });
-        }
+        source["wal_budget"] = json!("1MiB");
+        // With `scenario.messages`, the walk also writes events as logical messages. They have no
+        // row, so a backfill could not recover them after the loss of the slot.
+        source["on_slot_lost"] = json!(if self.scenario.messages { "halt" } else { "recover" });
         if relay.polls {
             source["mode"] = json!("table");
             source["poll_interval"] = json!("250ms");
@@ -78,33 +76,23 @@ impl Walk<'_> {
             route["omit"] = json!(format!("payload.{OMITTED_MEMBER}"));
         }
         // Only Kafka has keys, so a header shows the aggregate ID to the checks of the other sinks.
-        if self.options.old_binary.is_none() {
-            route["headers"]["aggregate"] = json!("${aggregate_id}");
-        }
+        route["headers"]["aggregate"] = json!("${aggregate_id}");
         // Half of the configurations use a header converter. It leaves these records unchanged, but
         // makes the relay look up how the table's columns are declared, so that this code
         // also runs under faults.
         if (index + self.generation).is_multiple_of(2) {
             route["converters"] = json!({"headers": "simple"});
         }
-        // The column `record_time` gives some Kafka records a timestamp that is hours old. Earlier
-        // releases can lose such records.
-        let is_kafka = matches!(self.scenario.sinks[relay.sink], Broker::Kafka);
-        if is_kafka && self.options.old_binary.is_none() {
+        // The column `record_time` gives some Kafka records a timestamp that is hours old.
+        if matches!(self.scenario.sinks[relay.sink], Broker::Kafka) {
             route["timestamp"] = json!({"column": "record_time"});
         }
 
-        let mut alert_rules = Vec::new();
-        // Enable spans and alerts, so that the walk can search them for leaked payloads. Only a
-        // walk with the old binary has no schedule, and it omits these settings too.
-        if self.has_schedule() {
-            // A logical message has no column `trace`.
-            route["trace_context"] = json!({"column": "trace", "optional": self.scenario.messages});
-            alert_rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
-        }
-        if self.options.old_binary.is_none() {
-            alert_rules.extend(quick_alert_rules());
-        }
+        // Enable spans and alerts, so that the walk can search them for leaked payloads. A logical
+        // message has no column `trace`.
+        route["trace_context"] = json!({"column": "trace", "optional": self.scenario.messages});
+        let mut alert_rules = vec![json!({"schedule_errors": {"above": 0, "for": "0s"}})];
+        alert_rules.extend(quick_alert_rules());
 
         let mut config = json!({
             "name": format!("r{index}"),
@@ -130,10 +118,6 @@ impl Walk<'_> {
     /// Returns a list of `route` and two variants of it: one validates events against a JSON
     /// Schema and encodes them as Avro strings, and one encodes them with the registry's schema.
     fn with_schema_routes(&self, route: Value) -> Value {
-        if self.options.old_binary.is_some() {
-            return json!([route]);
-        }
-
         let mut checked = route.clone();
         let file = self.log_dir.join(format!("schema-{}.json", self.generation));
         if !file.exists() {
@@ -189,7 +173,7 @@ impl Walk<'_> {
                 let keep = if self.scenario.retention { "1m" } else { "1h" };
                 config["retention"] = json!({"keep": keep, "column": table.shape.time_column});
             }
-            if table.index == 0 && self.has_schedule() {
+            if table.index == 0 {
                 // Without `allow_published`, `init` would refuse a schedule table that another
                 // publication `FOR ALL TABLES` includes.
                 config["schedule"] = json!({"table": "scheduled_events", "allow_published": true});

@@ -150,7 +150,7 @@ impl Walk<'_> {
         let mut sql = format!("SELECT event_type FROM {}", self.tables[table].name);
         // Only the first table has a schedule table. It may not exist yet in step 0, which is the
         // walk's setup.
-        if table == 0 && self.has_schedule() && self.step > 0 {
+        if table == 0 && self.step > 0 {
             sql += &format!(" UNION ALL SELECT event_type FROM {SCHEDULE_TABLE}");
         }
         let rows = self.sql.rows(&sql)?;
@@ -363,10 +363,6 @@ impl Walk<'_> {
             && key != event.aggregate_id()
         {
             return Some(format!("the key is {key:?}"));
-        }
-        // A walk with an earlier release does not configure these headers.
-        if self.options.old_binary.is_some() {
-            return None;
         }
 
         let traceparent = event.traceparent();

@@ -99,7 +99,7 @@ pub struct Walk<'a> {
     pub span_collector: MockCollector,
     /// How many versions of the Avro schema are registered.
     pub schema_versions: u32,
-    /// Whether new processes use the earlier release in `CHAOS_OLD_BIN`.
+    /// Whether new processes use the previous release, in `CHAOS_OLD_BIN`.
     pub runs_old_binary: bool,
     /// The harness's own SQL session, for checks and DDL.
     pub sql: SqlSession,
@@ -133,8 +133,8 @@ impl<'a> Walk<'a> {
     ) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
         // Any five consecutive seeds cover every kind of sink, and ten do so both with polling and
-        // with WAL streaming. The old binary supports only Kafka and RabbitMQ.
-        let sink_kinds = if options.old_binary.is_some() { 2 } else { Broker::ALL.len() as u64 };
+        // with WAL streaming.
+        let sink_kinds = Broker::ALL.len() as u64;
         let broker = |n: u64| Broker::ALL[(n % sink_kinds) as usize];
         // Each sink gets both modes. With five sinks, for example, seeds 0 and 5 have the same
         // first sink, but only seed 0 polls.
@@ -148,9 +148,8 @@ impl<'a> Walk<'a> {
                 && options.is_enabled("delete_at_once")
                 && options.old_binary.is_none(),
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
-            // Every third seed turns merging off, unless the walk runs an earlier release, which
-            // does not know the setting.
-            merges_requests: seed % 3 != 1 || options.old_binary.is_some(),
+            // Every third seed turns merging off.
+            merges_requests: seed % 3 != 1,
             // Two of every four seeds omit a member, so that both modes do. The old binary does not
             // know the setting.
             omits_member: seed % 4 >= 2 && options.old_binary.is_none(),
@@ -265,10 +264,9 @@ impl<'a> Walk<'a> {
     fn set_up(&mut self) -> Result {
         self.log_step(if self.runs_old_binary { "set up with the old binary" } else { "set up" });
         let polls = self.scenario.polls;
-        let for_old_binary = self.options.old_binary.is_some();
         let table_count = if self.scenario.tenants { 2 } else { 1 };
         for index in 0..table_count {
-            let mut shape = Shape::random(&mut self.rng, polls, for_old_binary);
+            let mut shape = Shape::random(&mut self.rng, polls);
             if self.scenario.is_recoverable {
                 // A recovery needs a transaction ID column and a serial column that orders the
                 // rows.
@@ -345,7 +343,7 @@ impl<'a> Walk<'a> {
         let is_operator_present = self.rng.random_bool(0.75);
         for relay in self.live_relays() {
             self.start_missing_instances(relay)?;
-            if is_operator_present && !self.runs_old_binary {
+            if is_operator_present {
                 let additional_fixes = "";
                 self.apply_fixes(relay, additional_fixes)?;
             }

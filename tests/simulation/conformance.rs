@@ -24,13 +24,13 @@ mod cassandra;
 mod subjects;
 
 use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::parked::{
     ParkedEvent, ParkedPage, ParkedState, PendingDeadLetter, Place, Refusal,
 };
 use pgoutbox::internals::relay::{ParkedRequest, StoreAnswer, StoreContent, StoreJob};
 use pgoutbox::internals::routing::DeadLetterCause;
 use pgoutbox::internals::timestamp::Timestamp;
-use pgoutbox::lsn::Lsn;
 
 use self::subjects::StoreUnderTest;
 use crate::actions::{Key, Kind, NO_KEY};

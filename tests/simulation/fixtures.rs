@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pgoutbox::internals::config::{Config, SourceConfig};
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::metrics::Metrics;
 use pgoutbox::internals::outbox::{
     Column, ColumnHold, OutboxEvent, Shape, Transaction, Tuple, Value,
 };
-use pgoutbox::lsn::Lsn;
 
 use crate::actions::{Broker, Key, Kind, MAX_ATTEMPTS, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::routing::Routing;

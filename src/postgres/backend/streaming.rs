@@ -40,6 +40,7 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Storage, Stream};
 use crate::relay::status::journal::{Journal, Tone};
 use crate::report::finding::Level;
+use crate::report::parked::NO_SLOT_FIX;
 
 const SERVER_VERSION_SQL: &str = "SELECT current_setting('server_version_num')::integer";
 
@@ -238,7 +239,9 @@ impl Postgres {
                 .await?
             }
             None => (
-                Storage::Ephemeral(Failure::fixable("parking requires `source.postgres.slot`")),
+                Storage::Ephemeral(
+                    Failure::fixable("parking requires `source.postgres.slot`").fix(NO_SLOT_FIX),
+                ),
                 None,
                 None,
             ),

@@ -143,8 +143,7 @@ pub(super) struct ProducerHealth {
 }
 
 impl Replacement {
-    /// The value of the log field `why`. Some differ from the variant's name, to stay compatible
-    /// with earlier releases.
+    /// The value of the log field `why`.
     pub(super) fn log_name(self) -> &'static str {
         match self {
             Self::Failed => "Failed",

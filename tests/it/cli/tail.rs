@@ -8,7 +8,7 @@
 
 use std::process::Output;
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 

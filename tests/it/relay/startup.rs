@@ -7,7 +7,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -158,7 +158,7 @@ async fn a_url_alone_prints_events_from_now_on(server: Server) {
     ] {
         assert_eq!(event[name], value, "{name}");
     }
-    let lsn: pgoutbox::lsn::Lsn = event["lsn"].as_str().unwrap().parse().unwrap();
+    let lsn: pgoutbox::internals::lsn::Lsn = event["lsn"].as_str().unwrap().parse().unwrap();
     assert!(lsn <= database.wal_end().await);
 
     assert!(relay.terminate().await.success());

@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::thread;
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use futures_util::FutureExt as _;
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::EpochClaim;
 use pgoutbox::internals::postgres::{self, Connector, Settings, SqlSession};
 use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
-use pgoutbox::lsn::Lsn;
 
 use crate::fixtures;
 use crate::source::Wal;

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::parked::EPOCH_LOST;
 use pgoutbox::internals::progress::{
     Effects, Input, OwnTransactions, OwnedState, Permit, Protocol, Query, ReaderProgress, Response,
     ServerRun, SlotSample, Tracker, TrackerConfig, Urgency, WalSnapshot,
 };
-use pgoutbox::lsn::Lsn;
 
 use super::actions::{Execution, TableId};
 use super::checks::Reached;

@@ -10,11 +10,11 @@
 
 use std::rc::Rc;
 
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::outbox::OutboxEvent;
 use pgoutbox::internals::progress::{
     Identity, PgSnapshot, Progress, ServerRun, State, Table, Writer, untagged,
 };
-use pgoutbox::lsn::Lsn;
 
 use super::actions::{CONNECTION_COUNT, Connection, RowKind, TableId};
 use super::schema::Definition;

@@ -14,13 +14,13 @@ use std::iter;
 use std::rc::Rc;
 
 use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::progress::{self, GapGuard, Repair, untagged};
 use pgoutbox::internals::relay::{
     Batch, Change, Core, Effects, Health, Input, SessionEnd, StoreAnswer, StoreJob,
 };
 use pgoutbox::internals::replication::Window;
-use pgoutbox::lsn::Lsn;
 
 use super::actions::{Action, Execution, TableId};
 use super::backfill::Backfill;

@@ -12,11 +12,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::outbox::Transaction;
 use pgoutbox::internals::pgoutput::Streamed;
 use pgoutbox::internals::progress::{Protocol, SendableCommits, StreamState, Table, untagged};
 use pgoutbox::internals::relay::{Change, ReadFrom};
-use pgoutbox::lsn::Lsn;
 
 use super::actions::TableId;
 use super::checks::Reached;

@@ -9,11 +9,11 @@
 use std::sync::Arc;
 
 use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::progress::{
     BackfillExtent, BackfillHazard, Progress, State, Survey, SurveyGoal, SurveyOutcome,
     SurveyRequest, SurveyStep, Table, digest,
 };
-use pgoutbox::lsn::Lsn;
 
 use super::actions::{RowKind, TableId};
 use super::checks::Reached;

@@ -17,13 +17,13 @@ use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::progress::{
     Catalog, DiscardedReceipts, Progress, Repair, ServerRun, Source, State, StreamPosition,
 };
 use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
 use pgoutbox::internals::sink::Sink;
 use pgoutbox::internals::timestamp::Timestamp;
-use pgoutbox::lsn::Lsn;
 use tokio::time::Instant;
 
 use super::actions::{Action, RowKind, TableId};

@@ -5,8 +5,7 @@
 use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::report::finding::Finding;
 
-/// Returns a warning if polling (`mode: table`) is combined with `origin: none`. Earlier releases
-/// accept that combination, so an error would break existing configurations.
+/// Returns a warning if polling (`mode: table`) is combined with `origin: none`.
 pub(super) fn ignored_filter_warning(source: &PostgresConfig) -> Option<Finding> {
     (source.mode == SourceMode::Table && source.origin == Origin::None).then(|| {
         let message = "has no effect with `mode: table`: only the WAL records a row's origin, so \

@@ -212,8 +212,8 @@ pub(super) fn may_have_aggregate(mark: &str, id: &[u8], aggregate_id: Option<&[u
     hasher.update(id);
     hasher.update(aggregate_id);
     let hash = hasher.finish();
-    let digits = hash.as_ref().iter().take(HASH_BYTES).map(|byte| format!("{byte:02x}"));
-    stored_hash == digits.collect::<String>()
+    let (start, _) = hash.as_ref().split_at(HASH_BYTES);
+    stored_hash == hex::encode(start)
 }
 
 /// Returns the SQL expression for a mark, from two expressions of the type `bytea`. The mark has no

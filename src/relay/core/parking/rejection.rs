@@ -132,16 +132,8 @@ impl Parker {
         cause.age = has_key_failed.then(|| convert::time_since(cx, rejection.first_failed_at));
 
         let route = Some(unsettled.event.route);
-        let is_event_invalid = cause.failure.is_caused_by_event();
         let is_exhausted = was_attempted && count_own_rejection(cx, &mut rejection);
-        let state = self.apply_policy(
-            cx,
-            &unsettled.event.event,
-            route,
-            &cause,
-            is_event_invalid,
-            is_exhausted,
-        );
+        let state = self.apply_policy(cx, &unsettled.event.event, route, &cause, is_exhausted);
         if state == Some(ParkedState::Dead) {
             warn!(event = cause.event_id, reason = %cause.failure, "event permanently rejected; dead-lettering it");
             let cause = DeadLetterCause::new(&cause.failure, rejection.attempts);
@@ -272,10 +264,7 @@ impl Parker {
             SampledOutcome::Refused,
             &cause.failure.to_string(),
         );
-        // No broker is involved in a routing failure, so the event is blamed, which lets `run
-        // --skip` discard it.
-        let is_event_invalid = true;
-        let state = self.apply_policy(cx, &row, route, &cause, is_event_invalid, is_exhausted);
+        let state = self.apply_policy(cx, &row, route, &cause, is_exhausted);
         record_receipt_if_dead(cx, &row, state, &cause);
         let Some(state) = state else { return self.settle_source_event(cx, held.number) };
         self.hold(
@@ -313,22 +302,13 @@ impl Parker {
         let mut rejection =
             Refusal { letter, ..convert::rejection_record(earlier, &cause, new_attempts) };
         let is_exhausted = !has_stale_schema(event) && count_own_rejection(cx, &mut rejection);
-        let is_event_invalid = true;
-        let state = self.apply_policy(
-            cx,
-            &event.event,
-            event.route,
-            &cause,
-            is_event_invalid,
-            is_exhausted,
-        );
+        let state = self.apply_policy(cx, &event.event, event.route, &cause, is_exhausted);
         record_receipt_if_dead(cx, &event.event, state, &cause);
         self.reject_stored(cx, retry, place, state, cause, rejection);
     }
 
     /// Decides the state of a failed event, and updates the metrics. Returns `None` if the event is
-    /// discarded, as its route or `run --skip` demands. `--skip` applies only if the event itself
-    /// is at fault (`is_event_invalid`). `is_exhausted` says that this failure has used up
+    /// discarded, as its route demands. `is_exhausted` says that this failure has used up
     /// `parking.max_attempts`.
     fn apply_policy(
         &self,
@@ -336,22 +316,10 @@ impl Parker {
         row: &OutboxEvent,
         route: Option<RouteIndex>,
         cause: &Cause,
-        is_event_invalid: bool,
         is_exhausted: bool,
     ) -> Option<ParkedState> {
-        let Cause { event_id: event, destination, failure, .. } = cause;
+        let Cause { event_id: event, failure, .. } = cause;
         let metrics = &cx.pipeline.metrics;
-        if is_event_invalid && cx.pipeline.skip_event_ids.contains(event) {
-            warn!(event, destination, reason = %failure, "skipped an undeliverable event named by `--skip`");
-            metrics.events_skipped.inc();
-            let by = "`run --skip`".to_owned();
-            let reason = failure.error_code().map(str::to_owned);
-            cx.receipts.add_discarded(row, cx.now, || {
-                Disposition::new(FinalOutcome::Skipped, Some(by), reason)
-            });
-            return None;
-        }
-
         let policy = cx.pipeline.router.rejection_policy(route);
         // A policy drops or dead-letters only poison events.
         let gives_up = policy.drops_or_dead_letters(failure);

@@ -225,8 +225,7 @@ impl Parker {
         // event.
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
-        // The log field `answer` is redundant, but stays because earlier releases have it.
-        info!(events, keys, ?answer, "retrying parked events at an operator's request");
+        info!(events, keys, "retrying parked events at an operator's request");
         cx.pipeline.journal.log_activity(
             Tone::Plain,
             format!("an operator retried {}", counted(answer.events, "parked event")),

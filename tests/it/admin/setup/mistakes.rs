@@ -177,6 +177,12 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
         let output = confirmed.whole_log();
         assert!(output.contains(warning) && !output.contains("Continuing in"), "{output}");
     }
+
+    // The countdown ends without a key press, which a script on a terminal would never provide.
+    let line = format!("{} clean --shard 0 -c {}", outbox_only.program.display(), file.display());
+    let mut unattended = Relay::start_on_terminal(&line, /* answer */ "");
+    assert!(unattended.wait_exit().await.success(), "{}", unattended.whole_log());
+    assert!(unattended.whole_log().contains("Continuing in 1 s"), "{}", unattended.whole_log());
 }
 
 async fn init_names_the_options_that_it_ignores(server: Server) {

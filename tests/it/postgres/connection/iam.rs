@@ -233,7 +233,6 @@ async fn container_and_instance_credential_requests_bypass_the_proxy() {
     let fixture = Fixture::new().await;
     let url = format!("{}/pod", fixture.aws.url);
     let token = fixture.write_file("token", "hush-token");
-    let inner_newline = fixture.write_file("other", "hush\nhush");
     let trailing_newline = fixture.write_file("echoed", "hush-token\n");
     let container_env = |file| {
         [
@@ -242,14 +241,10 @@ async fn container_and_instance_credential_requests_bypass_the_proxy() {
         ]
     };
     assert_eq!(fixture.signing_key_id(json!({}), &container_env(&*token)).await.unwrap(), "POD");
-    assert_eq!(
-        fixture.signing_key_id(json!({}), &container_env(&*trailing_newline)).await.unwrap(),
-        "POD"
-    );
     fixture
         .assert_check_fails(
             json!({}),
-            &container_env(&*inner_newline),
+            &container_env(&*trailing_newline),
             "authorization token contains a line break",
         )
         .await;

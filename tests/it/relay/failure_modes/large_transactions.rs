@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use serde_json::Value;
 
 use crate::support::{

@@ -5,7 +5,7 @@
 //! The relay detects a shutdown through its guard connection, an ordinary SQL session beside the
 //! replication connection.
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 
 use crate::support::{
     Database, PrivateKafka, PrivatePostgres, Reader, Relay, Server, Settings, Topics,

@@ -1,7 +1,7 @@
 //! Tests what the health endpoints and the status report while a relay is starting or working
 //! through a backlog.
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use serde_json::json;
 
 use super::Fixture;

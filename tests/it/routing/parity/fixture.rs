@@ -3,7 +3,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use serde_json::{Value, json};
 
 use super::case::Case;

@@ -9,7 +9,7 @@ use std::fs;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-use pgoutbox::lsn::Lsn;
+use pgoutbox::internals::lsn::Lsn;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Handle;

@@ -10,13 +10,13 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use pgoutbox::internals::lsn::Lsn;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::progress::{
     self, BackfillOverlap, Catalog, Identity, OwnTransactions, OwnedState, SlotInfo,
     Source as StateSource, State, StreamStart, backfill_start, next_session, untagged,
 };
 use pgoutbox::internals::relay::{Core, Effects, Pipeline, SessionStart, Storage};
-use pgoutbox::lsn::Lsn;
 
 use super::{Barrier, Session, Source};
 use crate::postgres::actions::TableId;

@@ -179,7 +179,7 @@ impl Reader {
         });
 
         let open = self.transaction.ok_or_else(outside_transaction)?;
-        match self.progress.on_insert(relation_id, event, open.transaction.commit_lsn) {
+        match self.progress.on_insert(relation_id, event, &open.transaction) {
             Some(change) => self.queue_event(change)?,
             None => {
                 // The store already has this event as skipped or as a dead letter, so it is left
@@ -244,7 +244,7 @@ impl Reader {
         let lookup = async {
             let session = subscription.connect().await?;
             let source = &subscription.source;
-            let stored = match subscription.checkpointed_slot() {
+            let stored = match source.slot.as_deref() {
                 Some(slot) => StoredState::read(&session, slot).await?,
                 None => None,
             };
