@@ -48,14 +48,16 @@ WITH parked AS (
     FROM access JOIN limited_role ON limited_role.oid = role_oid LEFT JOIN any_table ON any_table.oid = table_oid
     WHERE has_table_privilege(role_oid, table_oid, 'SELECT') IS NOT TRUE
 ), consent (statement) AS (
-    SELECT format('GRANT SELECT ON %s TO %I', string_agg(quoted, ', ' ORDER BY quoted), rolname) FROM exposure GROUP BY rolname
+    SELECT format('GRANT SELECT ON %s TO %I', string_agg(quoted, ', ' ORDER BY quoted), rolname)
+    FROM exposure WHERE quoted IS NOT NULL GROUP BY rolname
+    UNION
+    -- Without a table to grant, the role's own grant on the parked events is the consent.
+    SELECT format('GRANT SELECT ON pgoutbox.parked TO %I', $role$::text)
+    FROM own_role, exposure WHERE is_new AND quoted IS NULL
 )
--- Without a table to grant, the role's own grant on the parked events is the consent.
 SELECT is_new OR (NOT EXISTS (SELECT FROM pgoutbox.relay WHERE slot = $slot$)
-                  AND NOT EXISTS (SELECT FROM exposure WHERE quoted IS NULL)) AS is_new,
+                  AND EXISTS (SELECT FROM consent)) AS is_new,
        (SELECT string_agg(DISTINCT format('`%s`', rolname), ', ') FROM exposure) AS readers,
-       CASE WHEN EXISTS (SELECT FROM exposure WHERE quoted IS NULL)
-            THEN format('GRANT SELECT ON pgoutbox.parked TO %I', $role$::text)
-            ELSE (SELECT string_agg(statement, '; ' ORDER BY statement) FROM consent) END AS consent_sql
+       coalesce((SELECT string_agg(statement, '; ' ORDER BY statement) FROM consent), '') AS consent_sql
 FROM own_role
 WHERE EXISTS (SELECT FROM exposure)

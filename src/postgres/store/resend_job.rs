@@ -48,8 +48,7 @@ pub struct ResendFilter {
     /// A table's name, with or without its schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
-    /// Narrows `ids` down to exact rows. Earlier releases ignore this field, so `ids` lists their
-    /// IDs too.
+    /// Narrows `ids` down to exact rows. `ids` lists their IDs too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<Vec<SelectedRow>>,
 }

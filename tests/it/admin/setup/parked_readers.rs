@@ -155,6 +155,9 @@ async fn a_new_relay_needs_consent_even_if_its_role_can_already_read_the_parked_
 
     let consent = services.expect_refusal(&payroll, &[]).await;
     assert_eq!(consent, "GRANT SELECT ON payroll.outbox TO shop");
+    let with_messages =
+        payroll.clone().with("source.postgres.messages", json!([{"prefix": "payroll"}]));
+    assert_eq!(services.expect_refusal(&with_messages, &[]).await, consent);
     database.sql().run(&consent).await;
     init(database, &payroll, &[]).await;
 }
