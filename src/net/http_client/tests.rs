@@ -130,7 +130,7 @@ async fn temporary_statuses_are_retried_twice() {
 async fn retry_after_is_waited_for_unless_it_is_long() {
     // The client waits for a short `Retry-After` before each of its two retries. It does not retry
     // at all if the value exceeds its longest backoff, as 6 s does.
-    for (retry_after, total_seconds) in [("3", 6), ("6", 0), ("Fri, 31 Dec 2999 23:59:59 GMT", 0)] {
+    for (retry_after, total_seconds) in [("3", 6), ("6", 0), ("Tue, 31 Dec 2999 23:59:59 GMT", 0)] {
         let attempt = || async move {
             let response = Response::builder().status(429).header("retry-after", retry_after);
             Ok(response.body(Bytes::new()).unwrap())

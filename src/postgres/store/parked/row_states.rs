@@ -55,7 +55,7 @@ struct Erasure {
 
 /// Where a row comes from.
 #[derive(Clone, Copy)]
-enum Origin {
+enum RowOrigin {
     /// A read of its table, with the ID of the transaction that wrote it, if that was read.
     Table { xid: Option<u32> },
     /// The slot, with the time at which its insert was committed.
@@ -64,7 +64,7 @@ enum Origin {
 
 /// Whether a row is that of a stored event.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum RowMatch {
     Same,
     Different,
     Ambiguous,
@@ -72,15 +72,15 @@ enum Verdict {
 
 impl StoredRow {
     /// Compares this event with a row that has its ID.
-    fn compare(&self, row: &OutboxEvent, origin: Origin) -> Verdict {
+    fn compare(&self, row: &OutboxEvent, origin: RowOrigin) -> RowMatch {
         if !self.aggregate.may_be(row.text(Role::AggregateId)) {
-            return Verdict::Different;
+            return RowMatch::Different;
         }
         match (self.created.zip(row.receipt_time()), &self.erasure) {
-            (Some((old, new)), _) if may_round_to(old, new) => Verdict::Same,
-            (Some(_), _) => Verdict::Different,
+            (Some((old, new)), _) if may_round_to(old, new) => RowMatch::Same,
+            (Some(_), _) => RowMatch::Different,
             (None, Some(erasure)) => erasure.compare(row, origin),
-            (None, None) => Verdict::Same,
+            (None, None) => RowMatch::Same,
         }
     }
 }
@@ -98,18 +98,18 @@ impl Erasure {
         })
     }
 
-    fn compare(&self, row: &OutboxEvent, origin: Origin) -> Verdict {
+    fn compare(&self, row: &OutboxEvent, origin: RowOrigin) -> RowMatch {
         let times = self.former_time.zip(row.receipt_time());
         if times.is_some_and(|(old, new)| may_round_to(old, new)) {
-            return Verdict::Same;
+            return RowMatch::Same;
         }
         match origin {
             // The slot has the insert even of a deleted row.
-            Origin::Stream { committed_at } if committed_at <= self.erased_at => Verdict::Same,
-            Origin::Stream { .. } => Verdict::Different,
-            Origin::Table { xid } if xid == Some(self.xid) => Verdict::Same,
-            Origin::Table { .. } if self.is_row_deleted => Verdict::Different,
-            Origin::Table { .. } => Verdict::Ambiguous,
+            RowOrigin::Stream { committed_at } if committed_at <= self.erased_at => RowMatch::Same,
+            RowOrigin::Stream { .. } => RowMatch::Different,
+            RowOrigin::Table { xid } if xid == Some(self.xid) => RowMatch::Same,
+            RowOrigin::Table { .. } if self.is_row_deleted => RowMatch::Different,
+            RowOrigin::Table { .. } => RowMatch::Ambiguous,
         }
     }
 }
@@ -227,8 +227,9 @@ impl RowStates {
     /// stored. If it is stored several times, a skipped or dead event prevails. `xid` is the
     /// transaction that wrote the row, if that was read.
     pub fn state_of(&self, row: &OutboxEvent, xid: Option<u32>) -> Option<ParkedState> {
-        let may_be_same =
-            |stored: &&StoredRow| stored.compare(row, Origin::Table { xid }) != Verdict::Different;
+        let may_be_same = |stored: &&StoredRow| {
+            stored.compare(row, RowOrigin::Table { xid }) != RowMatch::Different
+        };
         let states = self.with_id_of(row).iter().filter(may_be_same).map(|stored| stored.state);
         states.max_by_key(|state| state.is_set_aside())
     }
@@ -236,8 +237,8 @@ impl RowStates {
     /// Whether a row that the slot streams in `transaction` is stored.
     pub fn has_streamed(&self, row: &OutboxEvent, transaction: &Transaction) -> bool {
         let committed_at = Timestamp::from_micros(transaction.commit_time_micros);
-        let origin = Origin::Stream { committed_at };
-        self.with_id_of(row).iter().any(|stored| stored.compare(row, origin) == Verdict::Same)
+        let origin = RowOrigin::Stream { committed_at };
+        self.with_id_of(row).iter().any(|stored| stored.compare(row, origin) == RowMatch::Same)
     }
 
     /// Returns the place of an erased event, if nothing shows whether a row from the table is that
@@ -245,10 +246,10 @@ impl RowStates {
     pub(super) fn ambiguous_erasure(&self, row: &OutboxEvent, xid: u32) -> Option<Place> {
         let mut ambiguous = None;
         for stored in self.with_id_of(row) {
-            match stored.compare(row, Origin::Table { xid: Some(xid) }) {
-                Verdict::Same => return None,
-                Verdict::Different => {}
-                Verdict::Ambiguous => ambiguous = stored.erasure.as_ref().map(|it| it.place),
+            match stored.compare(row, RowOrigin::Table { xid: Some(xid) }) {
+                RowMatch::Same => return None,
+                RowMatch::Different => {}
+                RowMatch::Ambiguous => ambiguous = stored.erasure.as_ref().map(|it| it.place),
             }
         }
         ambiguous
