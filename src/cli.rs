@@ -2,7 +2,7 @@
 //!
 //! Data goes to standard output, and everything else to standard error. The exit code is 0 for
 //! success or a requested stop, 1 for a failure, 2 for an invalid configuration or command line,
-//! and 141 if standard output is a broken pipe.
+//! 101 for a panic, and 141 if standard output is a broken pipe.
 //!
 //! A *preview* reads the outbox tables with read-only queries instead of a slot, and writes
 //! nothing. A trial and `tail` can fall back to a preview. An event is *in doubt* if it was sent
@@ -12,6 +12,7 @@
 //!
 //! - `log` sets up logging, and `screen` prints a command's output as labeled `StatusLine`s. A line
 //!   with an empty label continues the line above it.
+//! - `panic_hook` ends the process when any of its threads panics.
 //! - `prompt` asks questions at the terminal. After a warning, it runs a *countdown*, during which
 //!   the user can press Ctrl-C. `skips_countdown` turns that off, as for `--yes` or a dry run.
 //! - `admin_url` warns if the administrator's URL leads to another server than the configured one.
@@ -23,6 +24,7 @@
 //!   the man pages and shell completions.
 
 mod log;
+mod panic_hook;
 mod screen;
 mod prompt;
 mod admin_url;
@@ -68,6 +70,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::advice;
 use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::stderr::{self, Stderr};
 use crate::primitives::terminal::escape;
 use crate::primitives::unit::parse_duration;
 use crate::report::finding::format_fix_lines;
@@ -210,6 +213,13 @@ impl ConfigArgs {
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
+    panic_hook::install();
+    let code = run_command_line();
+    stderr::flush();
+    code
+}
+
+fn run_command_line() -> ExitCode {
     // Initialize OpenSSL before librdkafka does, because this call registers no exit handler. Such
     // a handler would free OpenSSL's locks while background threads still use them.
     openssl::init();
@@ -278,7 +288,7 @@ fn print_failure(failure: &Failure) {
         text.push_str(&format!("  fix: {}\n", format_fix_lines(fix, 7)));
     }
     // If standard error cannot be written, the exit code still reports the failure.
-    io::stderr().write_all(text.as_bytes()).ok();
+    Stderr.write_all(text.as_bytes()).ok();
 }
 
 /// Converts an error from writing to standard output into the command's failure.

@@ -12,6 +12,7 @@
 //!   recommends.
 //! - `failure` defines the common error type, which says whether to retry, halt or exit.
 //! - `sabotage` injects deliberate bugs and crashes in test builds.
+//! - `stderr` writes to standard error without blocking a relay.
 //! - `backoff` computes the delays between retries.
 //! - `binding_key` matches RabbitMQ routing keys against the wildcard patterns of a topic exchange.
 //! - `log_limit` limits how often a recurring message is logged.
@@ -31,6 +32,7 @@ pub mod shell;
 pub mod advice;
 pub mod failure;
 pub mod sabotage;
+pub mod stderr;
 pub mod backoff;
 pub mod binding_key;
 pub mod log_limit;

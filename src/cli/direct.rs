@@ -43,6 +43,7 @@ use crate::config::{PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
 use crate::postgres::setup::discovery::FoundServer;
 use crate::primitives::failure::Failure;
+use crate::primitives::stderr::Stderr;
 use crate::primitives::terminal::{escape, escape_lines};
 use crate::primitives::unit::counted;
 use crate::relay::status::journal::{Journal, SampledOutcome};
@@ -271,7 +272,7 @@ pub(super) fn print_step(verb: &str, details: &str) {
 /// Writes to standard error, because standard output carries the events.
 pub(super) fn write_stderr(text: &str) {
     // A failed write is ignored, because there is nowhere else to report it.
-    io::stderr().write_all(escape_lines(text).as_bytes()).ok();
+    Stderr.write_all(escape_lines(text).as_bytes()).ok();
 }
 
 /// Names some of the topics, exchanges or subjects of recently delivered events, so that the user

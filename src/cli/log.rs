@@ -18,6 +18,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::escaped::{EscapedFields, EscapedJson};
 use crate::primitives::failure::Failure;
+use crate::primitives::stderr::Stderr;
 
 /// The environment variable with the log filter, such as `info,pgoutbox::relay=debug`. An invalid
 /// value is an error.
@@ -78,7 +79,7 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
     });
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(io::stderr)
+        .with_writer(|| Stderr)
         // Otherwise a failed write to standard error would be reported on standard error, which
         // panics.
         .log_internal_errors(false);

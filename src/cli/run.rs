@@ -18,12 +18,13 @@ use super::direct::{self, DirectArgs, DiscoveredSetup, Purpose};
 use super::init::{self, ConsoleObserver, ExistingRowsAction};
 use super::prompt::{self, Answer};
 use super::token::web_ui_link;
-use super::{ConfigArgs, runtime};
+use super::{ConfigArgs, panic_hook, runtime};
 use crate::admin::init::{InitObserver, InitOptions, PendingAnswer, SkipNotice};
 use crate::admin::trial::{TrialEffect, TrialPlan, create_missing_table};
 use crate::config::{Config, Secret};
 use crate::primitives::advice;
 use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::stderr::{self, Stderr};
 use crate::relay::{Options, Relay};
 use crate::service::backend::AnyBackend;
 use crate::service::http;
@@ -111,6 +112,7 @@ pub(super) fn run(mut arguments: RunArgs) -> Result<ExitCode, Failure> {
 }
 
 fn run_configured(arguments: &RunArgs) -> Result<(), Failure> {
+    stderr::start_queue()?;
     // The relay's messages suggest commands such as `pgoutbox status -c FILE`. Make that path
     // absolute, because an operator may run them from another working directory.
     let file = &arguments.config.config;
@@ -180,6 +182,8 @@ fn run_trial(arguments: RunArgs, url: &Secret) -> Result<(), Failure> {
     };
     drop(planning_runtime);
 
+    // The planning has written directly, so that its lines stay in order with its questions.
+    stderr::start_queue()?;
     let trial = Trial { discovered: &discovered, plan: &plan };
     let outcome = start(plan.config.to_generic(), Options::default(), setup, Some(trial));
     if outcome.is_ok() {
@@ -209,7 +213,7 @@ fn start(
     let runtime = runtime()?;
     let outcome = runtime.block_on(run_relay(&mut config, options, init, trial));
     // Do not let a background task that is still running delay the exit.
-    runtime.shutdown_background();
+    panic_hook::abandon(runtime);
     outcome
 }
 
@@ -306,7 +310,7 @@ impl InitObserver for InitLog<'_> {
         match verb {
             "warning" => warn!("{what}"),
             "skipped" => warn!("skipped {what}"),
-            _ => ConsoleObserver(&mut io::stderr()).report(verb, what)?,
+            _ => ConsoleObserver(&mut Stderr).report(verb, what)?,
         }
         Ok(())
     }
@@ -326,10 +330,13 @@ impl InitObserver for InitLog<'_> {
     }
 
     fn confirm_despite_warning(&mut self, question: &str) -> PendingAnswer {
+        // A question bypasses the queue, and must follow the lines that explain it.
+        stderr::flush();
         prompt::ask_in_background(io::stderr(), question, Some(Answer::No))
     }
 
     fn choose_backfill(&mut self, rows: &str) -> Result<PendingAnswer, Failure> {
+        stderr::flush();
         init::ask_about_existing_rows(io::stderr(), rows)
     }
 }

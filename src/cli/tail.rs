@@ -73,7 +73,7 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
         timeout(time_limit, tail).await
     });
     // Do not wait for the task, which may still be blocked in such a write.
-    runtime.shutdown_background();
+    super::panic_hook::abandon(runtime);
     match ended {
         Ok(Ok(outcome)) => outcome?,
         Ok(Err(error)) => {

@@ -38,13 +38,21 @@ pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
         .map_err(|error| failed(format!("cannot run `{program}`: {error}")))?;
     let group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
 
-    let (sender, receiver) = mpsc::sync_channel(1);
-    // Sending fails after a timeout, when the receiver is gone and the result is not needed.
-    thread::spawn(move || sender.send(wait_for_output(child)).ok());
-    let Ok(ended) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
+    let kill = || {
         if let Some(group) = group {
             kill_process_group(group, Signal::KILL).ok();
         }
+    };
+
+    let (sender, receiver) = mpsc::sync_channel(1);
+    // Sending fails after a timeout, when the receiver is gone and the result is not needed.
+    let wait = move || sender.send(wait_for_output(child)).ok();
+    if let Err(error) = thread::Builder::new().spawn(wait) {
+        kill();
+        return Err(failed(format!("cannot wait for `{program}`: {error}")));
+    }
+    let Ok(ended) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
+        kill();
         return Err(failed(format!("timed out after {} s", COMMAND_TIMEOUT.as_secs())));
     };
 

@@ -29,6 +29,8 @@ use prometheus::{
     Opts, Registry, TextEncoder,
 };
 
+use super::stderr;
+
 /// The prefix of every metric name.
 const PREFIX: &str = "pgoutbox";
 
@@ -307,6 +309,13 @@ impl Metrics {
         for gauge in gauges {
             register(&scrape_registry, gauge)?;
         }
+        // This count belongs to the process, so it is copied at each scrape.
+        let dropped_lines = IntCounter::new(
+            "log_lines_dropped_total",
+            "Log lines that standard error did not accept",
+        )?;
+        register(&scrape_registry, dropped_lines)?.inc_by(stderr::dropped_lines());
+
         let families = [self.registry.gather(), scrape_registry.gather()].concat();
         TextEncoder::new().encode_to_string(&families)
     }

@@ -287,6 +287,16 @@ pub fn abort_if_active(fault: Fault) {
     }
 }
 
+/// Panics if the file that `PGOUTBOX_PANIC_FILE` names contains the name `worker`. A test can thus
+/// choose the moment of a panic. This does nothing in a release.
+#[track_caller]
+pub fn panic_if_requested(worker: &str) {
+    if IS_COMPILED_IN && let Some(path) = std::env::var_os("PGOUTBOX_PANIC_FILE") {
+        let is_requested = std::fs::read_to_string(path).is_ok_and(|name| name == worker);
+        assert!(!is_requested, "a test has requested a panic in `{worker}`");
+    }
+}
+
 /// Returns `false`, because no fault is active without the feature `sabotage`.
 #[cfg(not(feature = "sabotage"))]
 pub const fn active(_fault: Fault) -> bool {
@@ -327,6 +337,12 @@ pub fn config_digest() -> Option<String> {
 /// memory. It is always `None` in a release.
 pub fn process_token() -> Option<String> {
     if IS_COMPILED_IN { std::env::var("PGOUTBOX_TEST_TOKEN").ok() } else { None }
+}
+
+/// Returns the size in `PGOUTBOX_LOG_QUEUE_BYTES`, which replaces the capacity of the queue of
+/// standard error. It is always `None` in a release.
+pub fn log_queue_bytes() -> Option<usize> {
+    if IS_COMPILED_IN { std::env::var("PGOUTBOX_LOG_QUEUE_BYTES").ok()?.parse().ok() } else { None }
 }
 
 /// Returns the interval in `PGOUTBOX_RESIZE_MS`, at which a Kafka sink resizes its producer pool

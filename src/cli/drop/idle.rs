@@ -34,7 +34,7 @@ pub(super) fn plan_if_idle(
     let watched = runtime.block_on(expect_no_new_event(config, period));
     // The watch may have streamed from temporary slots. Shutting down the runtime closes their
     // connections, which drops them.
-    runtime.shutdown_background();
+    crate::cli::panic_hook::abandon(runtime);
     watched?;
     wait_for_delivery(&config.to_generic(), period)?;
     Ok(plan.steps)

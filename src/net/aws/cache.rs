@@ -101,13 +101,10 @@ impl CredentialCache {
             return;
         }
 
-        // One task runs the lookup, and another records its result. Even if the SDK panics in the
-        // first task, the second thus still wakes the waiting requests.
-        let lookup = tokio::spawn((self.look_up)());
+        let lookup = (self.look_up)();
         let state = self.state.clone();
         tokio::spawn(async move {
-            let interrupted = "cannot get AWS credentials: the lookup was interrupted";
-            let result = lookup.await.unwrap_or_else(|_| Err(Failure::transient(interrupted)));
+            let result = lookup.await;
             state.send_modify(|state| state.finish_lookup(reason, result));
         });
     }

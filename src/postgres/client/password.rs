@@ -103,5 +103,9 @@ fn block_on_own_thread(
         runtime.shutdown_background();
         signed
     };
-    thread::scope(|scope| scope.spawn(run).join()).map_err(|_| interrupted())?
+    thread::scope(|scope| {
+        let spawned = thread::Builder::new().spawn_scoped(scope, run);
+        let signer = spawned.map_err(|error| interrupted().cause(error))?;
+        signer.join().map_err(|_| interrupted())?
+    })
 }
