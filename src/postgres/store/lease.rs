@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
-use tracing::debug;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
 
 use super::parked::EpochClaim;
 use super::process::{IDENTITY_SEPARATOR, ThisProcess};
@@ -98,6 +98,56 @@ pub async fn inherit(
          WHERE slot = $1"
     );
     session.query("handing over the polling lease", &sql, &[&new_slot, &old_slots]).await.map(drop)
+}
+
+/// Lets a standby end a lease that has not changed for [`LEASE_DURATION`] on its own monotonic
+/// clock. If the database's clock steps back, a dead holder's lease would otherwise last for the
+/// whole step.
+///
+/// The holder has stopped sending by then, because it counts from before its last renewal, and the
+/// standby from after it. The stored lease is ended, so that all its readers agree.
+#[derive(Debug, Default)]
+pub struct LeaseWatch {
+    /// The latest value of `held_until`, in seconds since 1970, and when it was first read.
+    last_seen: Option<(String, Instant)>,
+}
+
+impl LeaseWatch {
+    /// Reads the lease of the relay `name`, and ends it if it has stayed the same for too long.
+    pub async fn expire_if_unchanged(
+        &mut self,
+        session: &SqlSession,
+        name: &str,
+    ) -> Result<(), Failure> {
+        let sql = "SELECT extract(epoch FROM held_until)::text FROM pgoutbox.relay WHERE slot = $1 AND held_until > clock_timestamp()";
+        let row = session.query_opt("reading the polling lease", sql, &[&name]).await?;
+        let Some(row) = row else { return Ok(()) };
+        let held_until: String = row.get(0);
+
+        self.last_seen.take_if(|(seen, _)| *seen != held_until);
+        let (held_until, first_read_at) =
+            self.last_seen.get_or_insert_with(|| (held_until, Instant::now()));
+        if first_read_at.elapsed() < LEASE_DURATION {
+            return Ok(());
+        }
+
+        // The comparison spares a lease that was renewed or taken since the read. A local commit
+        // does not wait for a synchronous standby.
+        let sql = format!(
+            "SET LOCAL synchronous_commit = local;
+             UPDATE pgoutbox.relay SET held_until = clock_timestamp()
+             WHERE slot = {} AND extract(epoch FROM held_until)::text = {} RETURNING slot",
+            literal(name),
+            literal(held_until)
+        );
+        if session.has_rows("ending an abandoned lease", Limits::INHERITED, &sql).await? {
+            warn!(
+                "ended a lease that its holder no longer renews; the database's clock may have \
+                 stepped back"
+            );
+        }
+        Ok(())
+    }
 }
 
 /// A background task that renews the lease while its holder's own SQL session is busy with a long
