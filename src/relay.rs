@@ -20,6 +20,7 @@
 //! | Other module | Responsibility |
 //! |---|---|
 //! | [`pause`] | An operator's pauses of sinks, and the channel on which a backend passes them in |
+//! | [`ownership`] | The one value that says who has the stream, which the supervisor publishes |
 //! | [`instances`] | What the instances of one relay know of each other, and which of them should deliver |
 //! | [`status`] | The state, status and recent history that a relay reports about itself |
 //! | [`parked`] | The types in which the core, the stores and the commands exchange parked events |
@@ -27,9 +28,9 @@
 //! | [`control`] | Carries an operator's requests, such as to retry or skip parked events, to the running session |
 //! | `stop` | The signal with which the process stops a relay, on shutdown or before a reload |
 //! | `sink_test` | Tests the sinks, so that instances can compare their faults |
-//! | `standby` | Reports the relay's state while another instance owns the stream |
 
 pub mod pause;
+pub mod ownership;
 pub mod instances;
 pub mod status;
 pub mod parked;
@@ -43,7 +44,6 @@ pub mod core;
 mod stop;
 mod driver;
 mod sink_test;
-mod standby;
 mod supervisor;
 
 pub use stop::{StopRequest, StopSignal};

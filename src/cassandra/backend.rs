@@ -29,9 +29,9 @@ use crate::primitives::failure::Failure;
 use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
 };
+use crate::relay::ownership::Holder;
 use crate::relay::resend::Resender;
 use crate::relay::source::Source as _;
-use crate::relay::status::state::State;
 
 /// How often to check a lease or lock that another process holds.
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -246,7 +246,7 @@ impl Cassandra {
 
 /// Reports this instance as a standby that waits for `holder`.
 fn report_standby(context: OpenContext<'_>, holder: String) {
-    context.waiting_state.send_replace(State::Standby { holder });
+    context.holder.send_replace(Some(Holder::Instance(holder)));
 }
 
 /// Renews the lease until a renewal fails permanently.

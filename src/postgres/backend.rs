@@ -55,7 +55,6 @@ use crate::outbox::Position;
 use crate::postgres::client::{
     self, Connector, HasSqlState as _, Settings, SqlSession, SqlState, functions,
 };
-use crate::postgres::jobs::latest_session::LatestSession;
 use crate::postgres::jobs::resend::{self, ResendSignal};
 use crate::postgres::preflight::{
     Decision, Preflight, PreflightPurpose, check_reload, preflight, recovery,
@@ -96,8 +95,6 @@ pub struct Postgres {
     pub instances: InstanceFollower,
     /// Lets the monitor wake the resend worker of the current session.
     pub resend_signal: ResendSignal,
-    /// Lets the background jobs find out whether they may delete rows.
-    pub latest_session: LatestSession,
     /// How the previous session failed. If this is `None`, the next stream starts at the stored
     /// position or the slot's.
     failed_session: Option<FailedSession>,
@@ -302,7 +299,6 @@ impl Postgres {
             settings,
             pauses: PauseFollower::new(&config.source),
             resend_signal: ResendSignal::default(),
-            latest_session: LatestSession::default(),
             failed_session: None,
             setback: None,
             standby: Standby::default(),
@@ -504,7 +500,6 @@ impl Postgres {
         self.pauses.refresh(session).await?;
         self.pauses.start_session(claim.clone());
         self.instances.start_session(claim.clone());
-        self.latest_session.record(claim.clone());
 
         let receipts = self.receipts.writer(&config.source, owner);
         let offset_scan = self.receipts.offset_scan(session, config).await?;

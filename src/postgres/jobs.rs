@@ -4,10 +4,7 @@
 //! `resend` sends delivered rows again, `audit` compares rows with their receipts, `retention`
 //! deletes delivered rows, and `schedule` moves due rows into an outbox table. No job uses
 //! [`source`](super::source), and no source uses a job.
-//!
-//! `latest_session` tells `audit` and `retention` whether this process may delete anything.
 
-pub mod latest_session;
 pub mod resend;
 pub mod audit;
 pub mod retention;

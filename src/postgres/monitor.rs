@@ -79,7 +79,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
-use crate::relay::status::state::{RelayStatus, State};
+use crate::relay::status::state::RelayStatus;
 use crate::report::lag::LagReport;
 use listing::WalLister;
 use look::{SlotSampler, free_bytes, inbox_duplicates};
@@ -456,8 +456,8 @@ impl Monitor {
 
         // After a switch to polling, the relay's slot may still hold undelivered events. Protect it
         // against the server's idle timeout while the relay is not reading it.
-        let is_delivering = monitored.relay.borrow().state == State::Streaming;
-        if !is_delivering && let Some(slot) = &config.source.slot {
+        let is_owner = monitored.relay.borrow().ownership.is_owner();
+        if !is_owner && let Some(slot) = &config.source.slot {
             Box::pin(idle::keep_unfinished_slot(session, slot)).await?;
         }
         Ok(())
@@ -582,7 +582,7 @@ impl Monitor {
         // The check can also drop a standby server's stale copy of the slot. That is safe only if
         // the primary's slot is usable, which this instance knows only while it streams
         // from that slot.
-        let drops_stale_copies = slot.active && monitored.relay.borrow().state == State::Streaming;
+        let drops_stale_copies = slot.active && monitored.relay.borrow().ownership.is_owner();
         standbys::check_slot_copies(session, &monitored.settings, &slot.name, drops_stale_copies)
             .await
             .unwrap_or_default()

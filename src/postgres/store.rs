@@ -31,6 +31,7 @@
 //! | `process` | The name of this process as the holder of a lease |
 //! | `parked` | Parked events, and the claim to an epoch |
 //! | `lease` | The time-limited right to poll |
+//! | `latest_session` | Whether this process ran the latest session, and may therefore delete in the background |
 //! | `extra_row` | The further rows of `pgoutbox.relay`, such as the one for pauses |
 //! | `relay_row` | A relay's two rows, which hold its [`State`](super::state::State) |
 //! | `receipts` | Receipts |
@@ -45,6 +46,7 @@ pub mod format;
 mod process;
 pub mod parked;
 pub mod lease;
+pub mod latest_session;
 pub mod extra_row;
 pub mod relay_row;
 pub mod receipts;

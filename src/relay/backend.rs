@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
+use super::ownership::Holder;
 use super::pause::PauseChannel;
 use super::receipt::ReceiptBatch;
 use super::resend::Resender;
 use super::source::{Batch, Source};
 use super::status::journal::Journal;
-use super::status::state::State;
 use super::store::{Store, StoreContent};
 use crate::config::{Config, SourceConfig};
 use crate::outbox::Position;
@@ -108,10 +108,8 @@ pub struct OpenContext<'a, S = SourceConfig> {
     /// Whether an earlier session's [`RecurringFailure`] still halts the relay. The status should
     /// then keep showing the halt, and not a normal start.
     pub has_recurring_failure: bool,
-    /// While `open` waits for another process to release the stream, it sends here the state that
-    /// the status should show. It sends [`State::Starting`] once this relay owns the stream
-    /// and is preparing the session.
-    pub waiting_state: &'a watch::Sender<State>,
+    /// While `open` waits, it sends here who has the stream.
+    pub holder: &'a watch::Sender<Option<Holder>>,
 }
 
 // A derived implementation would require `S: Copy`.
@@ -126,8 +124,8 @@ impl<S> Clone for OpenContext<'_, S> {
 impl<'a> OpenContext<'a> {
     /// Replaces the configuration with one that has a particular backend's source type.
     pub fn with_config<S>(self, config: &'a Config<S>) -> OpenContext<'a, S> {
-        let Self { window, metrics, journal, has_recurring_failure, waiting_state, .. } = self;
-        OpenContext { config, window, metrics, journal, has_recurring_failure, waiting_state }
+        let Self { window, metrics, journal, has_recurring_failure, holder, .. } = self;
+        OpenContext { config, window, metrics, journal, has_recurring_failure, holder }
     }
 }
 
@@ -135,8 +133,8 @@ impl<'a> OpenContext<'a> {
 #[derive(Debug)]
 pub enum Opened<S> {
     Stream(Box<Stream<S>>),
-    /// Another process owns the stream. The relay shows this state and retries.
-    Standby(State),
+    /// Another process owns the stream. The relay retries.
+    Standby(Holder),
 }
 
 impl<S> Opened<S> {
@@ -144,7 +142,7 @@ impl<S> Opened<S> {
     pub fn map<T>(self, wrap: impl FnOnce(S) -> T) -> Opened<T> {
         let Stream { source, batches, start, store, storage, resender } = match self {
             Self::Stream(stream) => *stream,
-            Self::Standby(state) => return Opened::Standby(state),
+            Self::Standby(holder) => return Opened::Standby(holder),
         };
         Opened::Stream(Box::new(Stream {
             source: wrap(source),

@@ -1,9 +1,9 @@
 //! Lets the instances of one relay know of each other.
 //!
 //! ```text
-//!  supervisor ── role, fitness ───────▶ ┌─────────────────┐ ── own entry ──▶
+//!  supervisor ── ownership, sinks ────▶ ┌─────────────────┐ ── own entry ──▶
 //!  service ───── state, report ───────▶ │ InstanceChannel │                  backend
-//!  both ◀─────── roster ─────────────── └─────────────────┘ ◀── roster ─────
+//!  both ◀─────── fitness, roster ────── └─────────────────┘ ◀── roster ─────
 //! ```
 //!
 //! Each instance describes itself in an [`InstanceEntry`]. A backend may store that entry, and pass
@@ -23,131 +23,154 @@ mod fitness;
 mod roster;
 mod token;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(super) use self::fitness::Observation;
+use self::fitness::Observation;
 pub use self::fitness::{Fitness, FitnessTracker, TestedFault, UnsharedFault};
-pub use self::roster::{FaultId, InstanceEntry, MadeWay, RENEWAL_INTERVAL, Roster, StoredRoster};
+pub use self::roster::{
+    FaultId, InstanceEntry, InstanceState, MadeWay, RENEWAL_INTERVAL, Roster, StoredRoster,
+};
 pub use self::token::StoredToken;
+use super::ownership::Ownership;
+use super::pause::PausedSink;
+use super::status::state::SinkStatus;
 use crate::primitives::host;
 
 /// What this process knows of itself and of the other instances. Clones share their state, which
 /// continues across reloads.
 #[derive(Clone, Debug, Default)]
 pub struct InstanceChannel {
-    /// The parts of this instance's entry that do not follow from the other fields.
-    description: watch::Sender<InstanceEntry>,
-    role: watch::Sender<StreamRole>,
-    pub(super) fitness_tracker: watch::Sender<FitnessTracker>,
-    roster: watch::Sender<Roster>,
+    view: watch::Sender<InstanceView>,
     /// The token that all instances share, as it was last read. It outlasts an outage of the
     /// database.
     stored_token: watch::Sender<Option<StoredToken>>,
+}
+
+/// The content of an [`InstanceChannel`]. It is one value, so that the fitness never lags behind
+/// what it follows from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct InstanceView {
+    ownership: Ownership,
+    /// The names of the sinks that accept no events, and are not paused.
+    down_sinks: Vec<String>,
+    roster: Roster,
+    pub(super) fitness_tracker: FitnessTracker,
+    /// The parts of this instance's entry that do not follow from the other fields.
+    description: InstanceEntry,
     /// Whether this process has ever tried to store its entry, which it must then remove when it
     /// exits.
-    may_have_stored_entry: Arc<AtomicBool>,
+    may_have_stored_entry: bool,
     /// Whether the relay is between two sessions and still holds the lease, after a clean close. A
     /// process that exits now may release that lease, because nothing is in flight.
-    has_kept_lease: Arc<AtomicBool>,
-}
-
-/// How this instance relates to the stream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StreamRole {
-    /// The instance is starting, reconnecting or halted between sessions.
-    #[default]
-    BetweenSessions,
-    /// The instance leaves the stream to others, because its only sink cannot connect.
-    LacksBroker,
-    /// The instance waits for another process to release the stream.
-    Waiting { is_holder_live_instance: bool },
-    /// The instance runs a session, or has closed one to open the next at once.
-    Active,
-    /// The process is about to exit.
-    Gone,
-}
-
-impl StreamRole {
-    pub const fn is_waiting(self) -> bool {
-        matches!(self, Self::Waiting { .. })
-    }
+    has_kept_lease: bool,
 }
 
 impl InstanceChannel {
+    /// Applies `change`, reassesses the fitness, and wakes the subscribers if anything differs.
+    ///
+    /// The fitness also changes with time. It needs no timer of its own, because the sinks and the
+    /// roster are reported regularly.
+    fn update(&self, change: impl FnOnce(&mut InstanceView)) {
+        self.view.send_if_modified(|view| {
+            let before = view.clone();
+            change(view);
+            view.fitness_tracker.observe(Observation {
+                others: &view.roster.others,
+                ownership: &view.ownership,
+                down_sinks: &view.down_sinks,
+                now: Instant::now(),
+            });
+            *view != before
+        });
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<InstanceView> {
+        self.view.subscribe()
+    }
+
     /// Returns this instance's entry, without its fields `process`, `epoch` and `renewed_at`, which
     /// the backend adds.
     pub fn own_entry(&self) -> InstanceEntry {
-        let description = self.description.borrow().clone();
-        let tracker = self.fitness_tracker();
-        let fault_ids = tracker.fault_ids();
+        let view = self.view.borrow();
+        let fault_ids = view.fitness_tracker.fault_ids();
         InstanceEntry {
             name: host::describe_process(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            is_active: self.role() == StreamRole::Active,
+            is_active: view.ownership.is_owner(),
             faults: fault_ids.as_ref().map(|ids| ids.iter().map(|id| id.digest.clone()).collect()),
             fault_ids: fault_ids.unwrap_or_default(),
-            is_worse: matches!(tracker.fitness, Fitness::Worse(_)),
-            ..description
+            is_worse: matches!(view.fitness_tracker.fitness, Fitness::Worse(_)),
+            ..view.description.clone()
         }
     }
 
     /// Sets [`InstanceEntry::state`] and [`InstanceEntry::report`].
-    pub fn describe(&self, state: &str, report: Option<Value>) {
-        self.description.send_modify(|entry| {
-            state.clone_into(&mut entry.state);
-            entry.report = report;
+    pub fn describe(&self, state: InstanceState, report: Option<Value>) {
+        self.update(|view| {
+            view.description.state = state;
+            view.description.report = report;
         });
     }
 
     pub(super) fn set_config_digest(&self, digest: String) {
-        self.description.send_modify(|entry| entry.config_digest = digest);
+        self.update(|view| view.description.config_digest = digest);
     }
 
     /// Sets [`InstanceEntry::made_way`].
     pub(super) fn set_made_way(&self, made_way: Option<MadeWay>) {
-        self.description.send_modify(|entry| entry.made_way = made_way);
+        self.update(|view| view.description.made_way = made_way);
     }
 
     /// Records that the backend is about to store this instance's entry.
     pub fn note_stored_entry(&self) {
-        self.may_have_stored_entry.store(true, Ordering::Relaxed);
+        self.update(|view| view.may_have_stored_entry = true);
     }
 
     pub fn may_have_stored_entry(&self) -> bool {
-        self.may_have_stored_entry.load(Ordering::Relaxed)
+        self.view.borrow().may_have_stored_entry
     }
 
     pub(super) fn set_kept_lease(&self, is_kept: bool) {
-        self.has_kept_lease.store(is_kept, Ordering::Relaxed);
+        self.update(|view| view.has_kept_lease = is_kept);
     }
 
     pub fn has_kept_lease(&self) -> bool {
-        self.has_kept_lease.load(Ordering::Relaxed)
+        self.view.borrow().has_kept_lease
     }
 
-    pub fn role(&self) -> StreamRole {
-        *self.role.borrow()
+    pub fn ownership(&self) -> Ownership {
+        self.view.borrow().ownership.clone()
     }
 
-    pub fn set_role(&self, role: StreamRole) {
-        modify(&self.role, |current| *current = role);
+    pub(super) fn set_ownership(&self, ownership: Ownership) {
+        self.update(|view| view.ownership = ownership);
+    }
+
+    /// Records that the last relay has ended, and the process is about to exit.
+    pub fn leave(&self) {
+        self.set_ownership(Ownership::Gone);
+    }
+
+    /// Records which of the dispatcher's `sinks` are down.
+    pub(super) fn observe_sinks(&self, sinks: &[SinkStatus], pauses: &[PausedSink]) {
+        let is_paused = |sink: &SinkStatus| pauses.iter().any(|pause| pause.sink == sink.name);
+        let down = sinks.iter().filter(|sink| sink.outage().is_some() && !is_paused(sink));
+        self.update(|view| view.down_sinks = down.map(|sink| sink.name.clone()).collect());
+    }
+
+    /// Records the result of a sink test.
+    pub(super) fn record_test(&self, faults: Vec<TestedFault>) {
+        self.update(|view| view.fitness_tracker.record_test(faults));
     }
 
     pub fn fitness_tracker(&self) -> FitnessTracker {
-        self.fitness_tracker.borrow().clone()
-    }
-
-    pub(super) fn update_fitness(&self, change: impl FnOnce(&mut FitnessTracker)) {
-        modify(&self.fitness_tracker, change);
+        self.view.borrow().fitness_tracker.clone()
     }
 
     pub fn roster(&self) -> Roster {
-        self.roster.borrow().clone()
+        self.view.borrow().roster.clone()
     }
 
     pub fn stored_token(&self) -> Option<StoredToken> {
@@ -160,49 +183,72 @@ impl InstanceChannel {
 
     /// Replaces the roster with those of the `stored` entries that are current.
     pub fn update_roster(&self, mut stored: StoredRoster) {
-        // The server keeps a dead instance's connection until it times out.
-        if self.role() == (StreamRole::Waiting { is_holder_live_instance: false }) {
-            stored.is_stream_held = false;
-        }
-        modify(&self.roster, |roster| roster.update(stored, Instant::now()));
+        self.update(|view| {
+            // The server keeps a dead instance's connection until it times out.
+            stored.is_stream_held &= view.ownership != Ownership::Obstructed;
+            view.roster.update(stored, Instant::now());
+        });
     }
 
     /// Records that the entries cannot be read.
     pub fn mark_roster_outdated(&self) {
-        modify(&self.roster, |roster| roster.is_current = false);
+        self.update(|view| view.roster.is_current = false);
     }
 
     /// Waits until the roster shows that another instance is active.
     pub async fn wait_for_other_active(&self) {
-        let mut rosters = self.roster.subscribe();
         // The wait cannot fail, because `self` keeps the sender alive.
-        drop(rosters.wait_for(|roster| roster.active().is_some()).await);
+        drop(self.subscribe().wait_for(|view| view.roster.active().is_some()).await);
     }
 
     /// Whether this instance should wait before it takes an unowned stream, because another
     /// instance may deliver better.
     pub fn must_yield(&self) -> bool {
-        let config_digest = self.description.borrow().config_digest.clone();
-        self.fitness_tracker().must_yield(&config_digest, &self.roster().others)
+        let InstanceView { fitness_tracker, description, roster, .. } = &*self.view.borrow();
+        fitness_tracker.must_yield(&description.config_digest, &roster.others)
     }
 
     /// Returns why this active instance should give the stream to a standby now, if it should.
     pub(super) fn reason_to_make_way(&self) -> Option<UnsharedFault> {
-        let config_digest = self.description.borrow().config_digest.clone();
-        let roster = self.roster();
+        let InstanceView { fitness_tracker, description, roster, .. } = &*self.view.borrow();
         // The standby of an outdated roster may have died since.
-        if !roster.is_current {
-            return None;
-        }
-        self.fitness_tracker().reason_to_make_way(&config_digest, &roster.others, Instant::now())
+        let others = roster.is_current.then_some(&roster.others)?;
+        fitness_tracker.reason_to_make_way(&description.config_digest, others, Instant::now())
     }
 }
 
-/// Changes a channel's value, and wakes its receivers only if it is different afterwards.
-fn modify<T: Clone + PartialEq>(channel: &watch::Sender<T>, change: impl FnOnce(&mut T)) {
-    channel.send_if_modified(|value| {
-        let before = value.clone();
-        change(value);
-        *value != before
-    });
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::primitives::failure::Failure;
+    use crate::relay::status::state::BlockedDestination;
+
+    #[test]
+    fn a_sink_is_down_only_if_it_fails_as_a_whole_and_is_not_paused() {
+        let sink = |name: &str, destination: Option<&str>| {
+            let failure = Failure::transient("unavailable");
+            let blocked = vec![BlockedDestination::new(destination.map(str::to_owned), &failure)];
+            SinkStatus { name: name.to_owned(), blocked, ..SinkStatus::default() }
+        };
+        let instances = InstanceChannel::default();
+        instances.observe_sinks(
+            &[sink("down", None), sink("paused", None), sink("partly", Some("topic"))],
+            &[PausedSink { sink: "paused".to_owned(), ..PausedSink::default() }],
+        );
+        let down_sinks = instances.view.borrow().down_sinks.clone();
+        assert_eq!(down_sinks, ["down"]);
+    }
+
+    #[test]
+    fn only_a_real_change_wakes_the_subscribers() {
+        let instances = InstanceChannel::default();
+        let changes = instances.subscribe();
+        instances.set_ownership(Ownership::Unowned);
+        instances.observe_sinks(&[], &[]);
+        assert!(!changes.has_changed().unwrap());
+
+        instances.set_ownership(Ownership::Owner);
+        assert!(changes.has_changed().unwrap());
+        assert!(instances.own_entry().is_active);
+    }
 }

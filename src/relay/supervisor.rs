@@ -5,6 +5,8 @@
 //! the relay, which keeps retrying and resumes automatically once the cause is fixed.
 //! [`Options::awaits_recovery`] makes an exception for a lost slot.
 //!
+//! The supervisor alone decides the relay's [`Ownership`].
+//!
 //! The [`Pipeline`] outlives each session, and has the sinks in its field `dispatch`. Reconnecting
 //! does not prove that a [setback](super::core) is fixed, so the relay keeps reporting that it is
 //! halted until a stream gets past the setback's position.
@@ -19,7 +21,6 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -29,14 +30,15 @@ use super::backend::{Backend, OpenContext, Opened, Stream};
 use super::control::{RequestReceiver, RequestSender};
 use super::core::Pipeline;
 use super::driver::{Driver, RelayChannels, SessionOutcome};
-use super::instances::{InstanceChannel, StreamRole, TestedFault};
+use super::instances::{InstanceChannel, TestedFault};
+use super::ownership::{Holder, Ownership};
 use super::pause::PauseChannel;
+use super::sink_test;
 use super::status::journal::Journal;
 use super::status::liveness::Liveness;
 use super::status::publisher::Publisher;
 use super::status::state::{Clause, RelayStatus, ReportedFailure, State};
 use super::stop::StopSignal;
-use super::{sink_test, standby};
 use crate::config::{Config, OnHalt};
 use crate::net::registry::LoadedSchemas;
 use crate::primitives::backoff::BackoffPolicy;
@@ -187,11 +189,9 @@ impl<B: Backend> Relay<B> {
             match started {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
-                    let lacks_broker = self.sink_failure.is_some();
-                    self.instances.set_role(if lacks_broker {
-                        StreamRole::LacksBroker
-                    } else {
-                        StreamRole::BetweenSessions
+                    self.set_ownership(match self.sink_failure {
+                        Some(_) => Ownership::LacksBroker,
+                        None => Ownership::Unowned,
                     });
                     // Only a setback keeps the relay halted, and there can be none before the first
                     // session.
@@ -217,12 +217,16 @@ impl<B: Backend> Relay<B> {
     fn join_instances(&mut self) -> JoinSet<Infallible> {
         let digest = sabotage::config_digest().unwrap_or_else(|| self.config.digest.clone());
         self.instances.set_config_digest(digest);
-        self.instances.set_role(StreamRole::BetweenSessions);
+        self.set_ownership(Ownership::Unowned);
         if let Some(faults) = self.reload_faults.take() {
-            self.instances.update_fitness(|tracker| tracker.record_test(faults));
+            self.instances.record_test(faults);
         }
-        let Self { config, pause_channel, instances, .. } = &*self;
-        sink_test::spawn(config.clone(), pause_channel.clone(), instances.clone(), self.status())
+        sink_test::spawn(self.config.clone(), self.pause_channel.clone(), self.instances.clone())
+    }
+
+    fn set_ownership(&self, ownership: Ownership) {
+        self.instances.set_ownership(ownership.clone());
+        self.publisher.update(|status| status.ownership = ownership);
     }
 
     /// Opens the backend and runs sessions, until the relay is stopped or must exit.
@@ -240,14 +244,13 @@ impl<B: Backend> Relay<B> {
             };
 
             let opened_at = Instant::now();
+            let holder = watch::Sender::new(None);
             let backoff = match opened {
                 Ok(Opened::Stream(stream)) => {
                     let end = self.run_session(pipeline, *stream, &mut stop).await;
-                    // Until the next session, no new event is read or sent.
-                    self.publisher.update(|status| status.can_deliver = false);
                     // An instance that reopens its stream stays the active one.
                     if !matches!(end, SessionOutcome::Reopen) {
-                        self.instances.set_role(StreamRole::BetweenSessions);
+                        self.set_ownership(Ownership::Unowned);
                     }
                     match end {
                         SessionOutcome::Stopped => return Ok(()),
@@ -284,23 +287,20 @@ impl<B: Backend> Relay<B> {
                         }
                     }
                 }
-                Ok(Opened::Standby(state)) => {
-                    let state = standby::enter_state(&self.instances, state);
-                    self.publisher.update(|status| {
-                        standby::set_waiting_state(status, &self.instances, state);
-                    });
+                Ok(Opened::Standby(found)) => {
+                    holder.send_replace(Some(found));
                     RETRY_BACKOFF
                 }
                 Err(failure) => {
-                    self.instances.set_role(StreamRole::BetweenSessions);
+                    self.set_ownership(Ownership::Unowned);
                     self.handle_failure(failure, pipeline.setback.is_some())?
                 }
             };
 
-            let idle_pipeline = Mutex::new(&mut *pipeline);
+            let Self { config, publisher, instances, pause_channel, .. } = &*self;
             tokio::select! {
                 () = self.back_off(backoff, &mut attempts, &mut stop) => {}
-                never = report_idle_sinks(&self.publisher, &idle_pipeline, &self.config, &self.pause_channel) => match never {},
+                never = report_idle(pipeline, &holder, config, pause_channel, instances, publisher) => match never {},
             }
         }
     }
@@ -310,32 +310,14 @@ impl<B: Backend> Relay<B> {
     async fn open(&mut self, pipeline: &mut Pipeline) -> Result<Opened<B::Source>, Failure> {
         let Self { config, backend, metrics, journal, publisher, instances, pause_channel, .. } =
             self;
-        // While it waits, the backend reports its state on this channel. `publish_states` passes
-        // each state on, but shows a standby that is unfit to take over as starting or blocked.
-        let (waiting, states) = watch::channel(State::default());
+        let holder = &watch::Sender::new(None);
         let window = &pipeline.window().clone();
-        let has_setback = pipeline.setback.is_some();
-        let context = OpenContext {
-            config,
-            window,
-            metrics,
-            journal,
-            has_recurring_failure: has_setback,
-            waiting_state: &waiting,
-        };
-        // Two branches of the `select!` share the pipeline.
-        let pipeline = Mutex::new(pipeline);
-        let publish = |state: State| {
-            publisher.update(|status| {
-                standby::set_waiting_state(status, instances, state);
-                status.sinks = pipeline.lock().dispatch.statuses();
-            });
-        };
-
+        let has_recurring_failure = pipeline.setback.is_some();
+        let context =
+            OpenContext { config, window, metrics, journal, has_recurring_failure, holder };
         tokio::select! {
             opened = backend.open(context) => opened,
-            never = standby::publish_states(instances, states, publish) => match never {},
-            never = report_idle_sinks(publisher, &pipeline, config, pause_channel) => match never {},
+            never = report_idle(pipeline, holder, config, pause_channel, instances, publisher) => match never {},
         }
     }
 
@@ -347,7 +329,7 @@ impl<B: Backend> Relay<B> {
     ) -> SessionOutcome<B::Source> {
         self.has_streamed = true;
         self.instances.set_made_way(None);
-        self.instances.set_role(StreamRole::Active);
+        self.set_ownership(Ownership::Owner);
         // The previous session may have kept its lease for this one. Events can now be in flight
         // again, so an exiting process must no longer release that lease.
         self.instances.set_kept_lease(false);
@@ -416,23 +398,43 @@ impl<B: Backend> Relay<B> {
     }
 }
 
-/// Keeps the status of the sinks and their pauses current between sessions, until it is cancelled.
-async fn report_idle_sinks(
-    publisher: &Publisher,
-    pipeline: &Mutex<&mut Pipeline>,
+/// Keeps the ownership and the status current between sessions, until it is cancelled. The previous
+/// ownership and state stand until the backend reports a `holder`.
+async fn report_idle(
+    pipeline: &mut Pipeline,
+    holder: &watch::Sender<Option<Holder>>,
     config: &Config,
     pause_channel: &PauseChannel,
+    instances: &InstanceChannel,
+    publisher: &Publisher,
 ) -> Infallible {
+    let mut holders = holder.subscribe();
+    // A change of the fitness can change the state, although the holder is the same.
+    let mut views = instances.subscribe();
     loop {
+        let sinks = pipeline.dispatch.statuses();
         let mut pauses = pause_channel.current().paused_sinks(&config.sinks);
-        pipeline.lock().dispatch.describe_pauses_between_sessions(&mut pauses);
+        pipeline.dispatch.describe_pauses_between_sessions(&mut pauses);
+        instances.observe_sinks(&sinks, &pauses);
+
+        let holder = holders.borrow_and_update().clone();
+        let state = holder.map(|holder| holder.publish(instances));
         publisher.update(|status| {
-            status.sinks = pipeline.lock().dispatch.statuses();
+            status.ownership = instances.ownership();
+            if let Some(state) = state {
+                status.set_state(state, Vec::new());
+            }
+            status.sinks = sinks;
             status.set_pauses_between_sessions(pauses);
             // This removes what only a running session keeps current, such as whether the window is
             // full.
             status.clear_session();
         });
-        sleep(IDLE_STATUS_INTERVAL).await;
+        // Neither channel can close, because the arguments keep their senders alive.
+        tokio::select! {
+            () = sleep(IDLE_STATUS_INTERVAL) => {}
+            _ = holders.changed() => {}
+            _ = views.changed() => {}
+        }
     }
 }

@@ -92,8 +92,6 @@ async fn run_evaluation_loop(
     loop {
         ticks.tick().await;
         let now = Moment::now();
-        // The gauge is 1 while this instance holds the slot.
-        let is_active = metrics.active.get() == 1;
         let readings = Readings {
             // Retention counts the outbox tables that lack tomorrow's partition, and publishes that
             // only as a metric.
@@ -102,7 +100,6 @@ async fn run_evaluation_loop(
             ..history.take_readings(
                 status.relay(),
                 status.monitor_report(),
-                is_active,
                 metrics.failures(),
                 now,
             )

@@ -89,14 +89,11 @@ impl AnyBackend {
     ) -> Box<dyn Any> {
         match self {
             Self::Postgres(postgres) => {
-                let Postgres { source, settings, latest_session, .. } = &**postgres;
+                let Postgres { source, settings, instances, .. } = &**postgres;
                 let config = &config.for_postgres(source);
-                let relay_status = status.clone();
-                let is_standby = move || relay_status.borrow().is_standing_by();
-                let auditor = Auditor::start(config, settings, latest_session.clone());
+                let auditor = Auditor::start(config, settings, instances.latest_session.clone());
                 let mover = start_mover(config, settings, Arc::clone(&metrics), status);
-                let cleaner =
-                    Cleaner::start(config, settings, metrics, latest_session.clone(), is_standby);
+                let cleaner = Cleaner::start(config, settings, metrics, instances);
                 Box::new((cleaner, auditor, mover))
             }
             #[cfg(feature = "cassandra")]

@@ -6,40 +6,38 @@
 //! only its counts have changed, it is replaced at most once per `monitor.interval`. A change of an
 //! age or of an error's wording never replaces it.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::status::{ActiveStatus, Audience, Status};
 use crate::primitives::sabotage;
-use crate::relay::instances::StreamRole;
+use crate::relay::instances::InstanceState;
 
-const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Starts a task that updates this instance's entry from `status`, until the returned set is
-/// dropped.
-pub(super) fn spawn(status: Status) -> JoinSet<Infallible> {
+/// Starts a task that updates this instance's entry whenever the relay publishes its status, until
+/// the relay ends or the returned set is dropped.
+pub(super) fn spawn(status: Status) -> JoinSet<()> {
     let mut task = JoinSet::new();
     task.spawn(async move {
         let mut published = None;
-        loop {
+        let mut relay = status.relay.clone();
+        relay.mark_changed();
+        while relay.changed().await.is_ok() {
             let instances = &status.instances;
             // Only the active instance has a report, and only other instances read it.
             let has_readers =
-                instances.role() == StreamRole::Active && !instances.roster().others.is_empty();
+                instances.ownership().is_owner() && !instances.roster().others.is_empty();
             let current =
                 if has_readers { status.snapshot(Audience::Operator).active } else { None };
             let interval = status.config.monitor.interval;
             published =
                 current.map(|current| PublishedReport::next(published.take(), current, interval));
 
-            let state = status.relay.borrow().state.name();
+            let state = InstanceState::from(&relay.borrow().state);
             let report = published.as_ref().and_then(|it| serde_json::to_value(&it.report).ok());
             instances.describe(state, report);
-            sleep(UPDATE_INTERVAL).await;
         }
     });
     task

@@ -9,7 +9,6 @@
 //! and the startup checks are run. Only then is the current relay drained and the next one started,
 //! so an invalid configuration changes nothing. [`Reloads`] records the outcome.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -54,7 +53,7 @@ pub struct Service {
     monitor: Monitor,
     alerts: Alerts,
     /// The task that describes this instance for the others.
-    _instance_entry: JoinSet<Infallible>,
+    _instance_entry: JoinSet<()>,
     server: Option<HttpServer>,
     reloads: Reloads,
     /// The token of the HTTP endpoint that this process keeps in memory.

@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 use crate::config::{Config, RouteConfig};
 use crate::net::registry::{self, LoadedSchemas};
 use crate::primitives::sabotage;
-use crate::relay::status::state::{RelayStatus, State};
+use crate::relay::status::state::RelayStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -36,12 +36,13 @@ pub(super) async fn wait_until_outdated(
         return std::future::pending().await;
     }
 
-    let is_standby = |status: &RelayStatus| matches!(status.state, State::Standby { .. });
+    let is_standby = |status: &RelayStatus| status.ownership.is_standby();
     let mut status = status.clone();
     let mut has_warned = false;
     let mut load_time = Duration::ZERO;
     loop {
-        // Waiting for the state also catches a relay that is a standby for less than one interval.
+        // Waiting for the ownership also catches a relay that is a standby for less than one
+        // interval.
         if !*is_poll_due {
             let has_relay_ended = status.wait_for(is_standby).await.is_err();
             if has_relay_ended {

@@ -67,7 +67,8 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
-use crate::relay::instances::{Fitness, InstanceChannel, InstanceEntry, StreamRole, UnsharedFault};
+use crate::relay::instances::{Fitness, InstanceChannel, InstanceEntry, UnsharedFault};
+use crate::relay::ownership::Ownership;
 use crate::relay::status::journal::Journal;
 use crate::relay::status::liveness::Liveness;
 use crate::relay::status::state::{RelayStatus, State};
@@ -209,11 +210,11 @@ impl Status {
         let now = Timestamp::now();
         let is_cassandra = relay.consumer_group.is_some();
         let own_entry =
-            InstanceEntry { state: relay.state.name().to_owned(), ..self.instances.own_entry() };
+            InstanceEntry { state: (&relay.state).into(), ..self.instances.own_entry() };
         let roster = self.instances.roster();
         let fitness = self.instances.fitness_tracker().fitness;
-        let awaits_only_holder = fitness == Fitness::Fit
-            && self.instances.role() == StreamRole::Waiting { is_holder_live_instance: false };
+        let awaits_only_holder =
+            fitness == Fitness::Fit && relay.ownership == Ownership::Obstructed;
         let silent_holder = if awaits_only_holder { roster.silent() } else { None };
         let alerts = self.alerts.borrow();
         let mut snapshot = StatusSnapshot {
@@ -502,6 +503,7 @@ mod tests {
         // At 12.5 s after the Unix epoch, the oldest event is 2.5 s old.
         let text = status.metrics_at(Timestamp::from_micros(12_500_000)).unwrap();
         for line in [
+            r#"pgoutbox_active{relay="orders"} 0"#,
             r#"pgoutbox_state{state="blocked",relay="orders"} 1"#,
             r#"pgoutbox_state{state="streaming",relay="orders"} 0"#,
             r#"pgoutbox_publication_gap{relay="orders"} 0"#,
@@ -514,8 +516,14 @@ mod tests {
             assert!(text.lines().any(|found| found == line), "{line} is not in:\n{text}");
         }
 
-        sender.send_replace(RelayStatus { state: State::Streaming, ..RelayStatus::default() });
+        let ownership = Ownership::Owner;
+        sender.send_replace(RelayStatus {
+            state: State::Streaming,
+            ownership,
+            ..RelayStatus::default()
+        });
         let text = status.metrics().unwrap();
+        assert!(text.contains(r#"pgoutbox_active{relay="orders"} 1"#), "{text}");
         assert!(text.contains(r#"pgoutbox_state{state="blocked",relay="orders"} 0"#), "{text}");
         // Without an unsettled event, the age of the oldest one is reported as 0.
         assert!(text.contains(r#"seconds{relay="orders"} 0"#), "{text}");

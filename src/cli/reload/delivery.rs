@@ -8,6 +8,7 @@ use super::POLL_INTERVAL;
 use crate::cli::endpoint::fetch_status;
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
+use crate::relay::instances::InstanceState;
 use crate::relay::status::state::State;
 use crate::service::status::{InstanceStatus, StatusSnapshot};
 
@@ -107,7 +108,7 @@ impl InstancesAfterReload {
         if !matches!(self.0.relay.state, State::Halted { .. }) || self.active().is_some() {
             return None;
         }
-        let mut standbys = self.0.instances.iter().filter(|it| it.state == "standby");
+        let mut standbys = self.0.instances.iter().filter(|it| it.state == InstanceState::Standby);
         standbys.find(|standby| standby.has_same_config != Some(true))
     }
 
@@ -191,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_halted_instance_names_the_standby_that_will_take_over() {
-        let standby = InstanceStatus { state: "standby".to_owned(), ..InstanceStatus::default() };
+        let standby = InstanceStatus { state: InstanceState::Standby, ..InstanceStatus::default() };
         let mut view = standby_beside(Some(standby));
         assert!(!view.describe().contains("will take over"));
 

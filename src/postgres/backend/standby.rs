@@ -13,7 +13,7 @@ use tracing::warn;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{self, Settings, SqlSession, renew_after};
 use crate::postgres::replication::sender_timeout;
-use crate::postgres::replication::slot::{self, Holder};
+use crate::postgres::replication::slot::{self, Holder as SlotHolder};
 use crate::postgres::store::lease;
 use crate::postgres::store::shards::members::{Member, Members};
 use crate::primitives::failure::Failure;
@@ -22,7 +22,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
 use crate::relay::backend::OpenContext;
 use crate::relay::instances::InstanceChannel;
-use crate::relay::status::state::State;
+use crate::relay::ownership::Holder;
 
 /// How often a standby checks whether it can take over. No events flow between the holder's exit
 /// and the next check.
@@ -63,7 +63,7 @@ impl StandbyWait {
 #[derive(Debug)]
 struct HolderObservation {
     /// This is `None` if the holder had just released the slot.
-    holder: Option<Holder>,
+    holder: Option<SlotHolder>,
     unchanged_since: Instant,
     /// The wall-clock time of `unchanged_since`, for messages.
     last_update_at: Timestamp,
@@ -86,8 +86,8 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Waits until the slot is free or the preflight checks are due again. Meanwhile it keeps the
-    /// relay's status current.
+    /// Waits until the slot is free or the preflight checks are due again. Meanwhile it reports
+    /// the holder.
     pub async fn wait_for_slot(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -102,22 +102,18 @@ impl Standby {
         while let Some(session) = wait.session() {
             let found = slot::describe(session, slot).await?;
             let Some(holder) = found.and_then(|slot| slot.holder) else { break };
-            context.waiting_state.send_replace(self.observe_holder(
-                &config.name,
-                slot,
-                Some(holder),
-            ));
+            let holder = self.observe_holder(&config.name, slot, Some(holder));
+            context.holder.send_replace(Some(holder));
             sleep(CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Records that `holder` has `slot`, and returns the status that the relay `name` should show.
+    /// Records that `holder` has `slot`, and returns what it is to the relay `name`.
     ///
-    /// That is `Standby` if the holder is a live instance of the same relay, and `Blocked`
-    /// otherwise. `holder` is `None` if the slot was in use, but was released before its holder
-    /// could be looked up.
-    pub fn observe_holder(&mut self, name: &str, slot: &str, holder: Option<Holder>) -> State {
+    /// `holder` is `None` if the slot was in use, but was released before its holder could be
+    /// looked up.
+    pub fn observe_holder(&mut self, name: &str, slot: &str, holder: Option<SlotHolder>) -> Holder {
         let holder_text = describe_holder(holder.as_ref());
         let previous = self.last_observation.take();
         let is_new_holder = previous
@@ -134,7 +130,7 @@ impl Standby {
 
         // The holder's silence lasts as long as its PID and the time of its last status update stay
         // the same.
-        let last_update = |holder: &Option<Holder>| {
+        let last_update = |holder: &Option<SlotHolder>| {
             holder.as_ref().map(|known| (known.pid, known.reported.clone()))
         };
         let (unchanged_since, last_update_at) = match previous {
@@ -147,7 +143,7 @@ impl Standby {
             Some(HolderObservation { holder: holder.clone(), unchanged_since, last_update_at });
 
         let held = format!("slot `{slot}` is held by {holder_text}");
-        let Some(holder) = holder else { return State::Blocked { reason: held } };
+        let Some(holder) = holder else { return Holder::Other { reason: held } };
         let terminate =
             format!("terminate its connection: `SELECT pg_terminate_backend({})`", holder.pid);
         // Silence suggests a dead holder only if this standby could see its status updates.
@@ -181,9 +177,9 @@ impl Standby {
                  {terminate}"
             )
         } else {
-            return State::Standby { holder: holder_text };
+            return Holder::Instance(holder_text);
         };
-        State::Blocked { reason }
+        Holder::Other { reason }
     }
 }
 
@@ -229,8 +225,7 @@ impl Yielding {
                 self.free_checks = 0;
                 break;
             }
-            // The supervisor replaces this state with the reason why the instance yields.
-            context.waiting_state.send_replace(State::default());
+            context.holder.send_replace(Some(Holder::Nobody));
             sleep(CHECK_INTERVAL).await;
             self.free_checks += 1;
         }
@@ -248,7 +243,7 @@ pub async fn wait_for_lease(
     while let Some(session) = wait.session()
         && let Some(holder) = lease::other_holder(session, slot).await?
     {
-        context.waiting_state.send_replace(State::Standby { holder });
+        context.holder.send_replace(Some(Holder::Instance(holder)));
         sleep(CHECK_INTERVAL).await;
     }
     Ok(())
@@ -271,13 +266,13 @@ pub async fn wait_for_handover(
             .is_some_and(Member::is_pending)
     {
         let holder = "the previous shards, until `reshard` hands over".to_owned();
-        context.waiting_state.send_replace(State::Standby { holder });
+        context.holder.send_replace(Some(Holder::Instance(holder)));
         sleep(CHECK_INTERVAL).await;
     }
     Ok(())
 }
 
-fn describe_holder(holder: Option<&Holder>) -> String {
+fn describe_holder(holder: Option<&SlotHolder>) -> String {
     match holder {
         None => "a process that has just released it".to_owned(),
         Some(holder) => holder.to_string(),

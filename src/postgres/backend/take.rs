@@ -33,8 +33,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::backend::OpenContext;
+use crate::relay::ownership::Holder;
 use crate::relay::status::journal::Tone;
-use crate::relay::status::state::State;
 use crate::relay::store::SessionStart;
 
 /// The end of the overlap while the tables are still being read. The next streaming session
@@ -270,7 +270,7 @@ async fn announce_loading(
     if events >= MANY_PARKED_EVENTS && !context.has_recurring_failure {
         let reason = format!("reading {events} parked events; delivery then starts automatically");
         info!("{reason}");
-        context.waiting_state.send_replace(State::Starting { reason });
+        context.holder.send_replace(Some(Holder::ThisProcess { reason }));
     }
     Ok(())
 }

@@ -18,7 +18,8 @@ use super::silence::Silence;
 use crate::config::{MonitorConfig, WalVolume};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{RelayStatus, State};
+use crate::relay::ownership::Ownership;
+use crate::relay::status::state::RelayStatus;
 
 /// The samples cannot tell the age of WAL that was written before the first of them, so that age is
 /// taken from the modification time of its file. `pg_wal` is listed for this purpose at most once
@@ -302,8 +303,7 @@ impl Watcher {
 /// Whether another instance may be reading the slot, because this one stands by or cannot start
 /// until a sink connects.
 fn defers_to_other_instance(relay: &RelayStatus) -> bool {
-    let is_starting = matches!(relay.state, State::Starting { .. });
-    relay.is_standing_by() || (is_starting && has_disconnected_sink(relay))
+    matches!(relay.ownership, Ownership::Standby { .. } | Ownership::LacksBroker)
 }
 
 fn has_disconnected_sink(relay: &RelayStatus) -> bool {

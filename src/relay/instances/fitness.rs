@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::StreamRole;
 use super::roster::{FaultId, InstanceEntry};
 use crate::primitives::sabotage;
+use crate::relay::ownership::Ownership;
 
 /// How long a difference between the instances must last before it counts, because they notice the
 /// beginning and the end of a shared outage at different times.
@@ -81,9 +81,9 @@ impl UnsharedFault {
 
 /// What this instance knows at one moment, apart from the results of its own tests.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::relay) struct Observation<'a> {
+pub(super) struct Observation<'a> {
     pub others: &'a [InstanceEntry],
-    pub role: StreamRole,
+    pub ownership: &'a Ownership,
     /// The names of this instance's sinks that accept no events, and are not paused.
     pub down_sinks: &'a [String],
     pub now: Instant,
@@ -91,7 +91,7 @@ pub(in crate::relay) struct Observation<'a> {
 
 impl FitnessTracker {
     /// Records the result of a test. The next [observation](Self::observe) compares it.
-    pub(in crate::relay) fn record_test(&mut self, faults: Vec<TestedFault>) {
+    pub(super) fn record_test(&mut self, faults: Vec<TestedFault>) {
         match (faults.first(), &self.fitness) {
             (None, _) => {
                 self.fitness = Fitness::Fit;
@@ -106,9 +106,9 @@ impl FitnessTracker {
     }
 
     /// Updates the fitness, and decides whether tests are needed.
-    pub(in crate::relay) fn observe(&mut self, observation: Observation<'_>) {
-        let Observation { others, role, down_sinks, now } = observation;
-        let is_active = role == StreamRole::Active;
+    pub(super) fn observe(&mut self, observation: Observation<'_>) {
+        let Observation { others, ownership, down_sinks, now } = observation;
+        let is_active = ownership.is_owner();
         self.is_left_alone = others.is_empty() && (is_active || self.is_left_alone);
 
         self.down_since.retain(|sink, _| is_active && down_sinks.contains(sink));
@@ -153,9 +153,8 @@ impl FitnessTracker {
     }
 
     /// Returns why this active instance should make way now, if it should. One of its sinks must
-    /// have been down for [`PATIENCE`], and must work on a ready standby that has no other fault.
-    /// That standby must have the same `config_digest`, because only an operator may change the
-    /// configuration in effect.
+    /// have been down for [`PATIENCE`], and must work on a standby that has no other fault, and
+    /// that [can replace](InstanceEntry::can_replace) an instance with `config_digest`.
     pub(super) fn reason_to_make_way(
         &self,
         config_digest: &str,
@@ -168,8 +167,7 @@ impl FitnessTracker {
         };
 
         for standby in others {
-            if standby.is_ready_standby()
-                && standby.config_digest == config_digest
+            if standby.can_replace(config_digest)
                 && let Some(theirs) = standby.tested_faults()
                 && is_subset(&theirs, faults)
                 && let Some(fault) =
@@ -191,14 +189,15 @@ impl FitnessTracker {
     }
 
     fn is_test_needed(&self, observation: Observation<'_>) -> bool {
-        let Observation { others, role, down_sinks, .. } = observation;
+        let Observation { others, ownership, down_sinks, .. } = observation;
         // A waiting instance knows of the stream's holder, even if that has no entry yet.
-        let knows_of_others = !others.is_empty() || role.is_waiting();
+        let knows_of_others = !others.is_empty() || ownership.is_waiting();
         match self.fitness {
             Fitness::Untested => knows_of_others,
             Fitness::NotYetCompared(_) | Fitness::Worse(_) => true,
             Fitness::Fit => {
-                let has_trouble = !down_sinks.is_empty() || self.has_faults();
+                let is_any_down = !down_sinks.is_empty() || *ownership == Ownership::LacksBroker;
+                let has_trouble = is_any_down || self.has_faults();
                 knows_of_others && (has_trouble || others.iter().any(InstanceEntry::has_faults))
             }
         }

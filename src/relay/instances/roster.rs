@@ -1,6 +1,7 @@
 //! Defines what an instance tells the others about itself, and decides which of the stored entries
 //! are still current.
 
+use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,14 +10,12 @@ use tokio::time::Instant;
 use tracing::info;
 
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::status::state::State;
 
 /// How often an instance that is not active renews its entry, to show that it is alive.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 /// How long after its last renewal an entry is ignored.
 const ENTRY_LIFETIME: Duration = RENEWAL_INTERVAL.saturating_mul(3);
-/// The state that is shown for an instance whose entry still claims a stream that it has lost, or
-/// on which it no longer answers.
-const SILENT_STATE: &str = "silent";
 /// How long a standby's entry stays listed after the epoch has changed, so that a running standby
 /// has time to renew it.
 const RENEWAL_GRACE: Duration = Duration::from_secs(5);
@@ -39,8 +38,7 @@ pub struct InstanceEntry {
     /// The name for operators, such as `pid 7 on web-1`.
     pub name: String,
     pub version: String,
-    /// The name of the instance's state.
-    pub state: String,
+    pub state: InstanceState,
     /// Whether the instance runs the current session.
     pub is_active: bool,
     /// See [`Config::digest`](crate::config::Config::digest).
@@ -62,8 +60,10 @@ pub struct InstanceEntry {
 }
 
 impl InstanceEntry {
-    pub(super) fn is_ready_standby(&self) -> bool {
-        self.state == "standby"
+    /// Whether an active instance with `config_digest` may make way for this one. Only an operator
+    /// may change the configuration in effect.
+    pub fn can_replace(&self, config_digest: &str) -> bool {
+        self.state == InstanceState::Standby && self.config_digest == config_digest
     }
 
     pub(super) fn has_faults(&self) -> bool {
@@ -81,6 +81,42 @@ impl InstanceEntry {
 
     fn has_expired(&self, now: Timestamp) -> bool {
         self.renewed_at.is_some_and(|at| now.seconds_since(at) >= ENTRY_LIFETIME.as_secs_f64())
+    }
+}
+
+/// The state in an entry, which is stored as its name.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum InstanceState {
+    /// The instance waits for a live one, and is fit to take over.
+    Standby,
+    /// The entry still claims a stream that its instance has lost, or on which it no longer
+    /// answers. Only a reader sets this.
+    Silent,
+    /// The name of any other state, which is only shown. A newer version may have further ones.
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl Default for InstanceState {
+    fn default() -> Self {
+        Self::Other(String::new())
+    }
+}
+
+impl From<&State> for InstanceState {
+    fn from(state: &State) -> Self {
+        match state {
+            State::Standby { .. } => Self::Standby,
+            other => Self::Other(other.name().to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for InstanceState {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Serializing into a formatter writes the stored name.
+        self.serialize(formatter)
     }
 }
 
@@ -154,7 +190,7 @@ impl Roster {
 
     /// Returns the instance that was active last, if it has stopped answering.
     pub fn silent(&self) -> Option<&InstanceEntry> {
-        self.others.iter().find(|entry| self.is_current && entry.state == SILENT_STATE)
+        self.others.iter().find(|entry| self.is_current && entry.state == InstanceState::Silent)
     }
 
     /// Replaces the roster with those of the `stored` entries that are current.
@@ -177,7 +213,7 @@ impl Roster {
             if entry.is_active && !is_stream_held {
                 entry.is_active = false;
                 if entry.made_way.is_none() {
-                    SILENT_STATE.clone_into(&mut entry.state);
+                    entry.state = InstanceState::Silent;
                 }
             }
         }
@@ -248,6 +284,16 @@ mod tests {
         let mut roster = Roster::default();
         roster.update(stored, Instant::now());
         assert_eq!(roster.active(), None);
-        assert_eq!(roster.others[0].state, SILENT_STATE);
+        assert_eq!(roster.others[0].state, InstanceState::Silent);
+    }
+
+    #[test]
+    fn a_state_is_stored_and_shown_as_its_name_even_if_it_is_unknown() {
+        for name in State::NAMES.into_iter().chain(["silent", "future", ""]) {
+            let entry = InstanceEntry::deserialize(serde_json::json!({"state": name})).unwrap();
+            assert_eq!(entry.can_replace(""), name == "standby");
+            assert_eq!(entry.state.to_string(), name);
+            assert_eq!(serde_json::to_value(entry).unwrap()["state"], name);
+        }
     }
 }

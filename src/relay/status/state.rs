@@ -23,6 +23,7 @@ use crate::outbox::Position;
 use crate::primitives::advice::{Advice, RESEND, VERIFY};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::ownership::Ownership;
 use crate::relay::parked::{grouping_code, outlasts_outage};
 use crate::relay::pause::{PAUSED_CODE, PausedSink};
 
@@ -135,10 +136,9 @@ pub struct RelayStatus {
     /// The parts of the state's reason. It is empty if that reason has no known parts.
     #[serde(skip)]
     pub state_causes: Vec<Clause>,
-    /// Whether the relay waits beside a live active instance. Its state is then `Standby` only if
-    /// it is also ready to take over.
+    /// Who has the stream. Decisions depend on this, because `state` is only for display.
     #[serde(skip)]
-    pub waits_for_active_instance: bool,
+    pub ownership: Ownership,
     pub state_since: Timestamp,
     /// The slot's name. It is `None` without a slot, and until a temporary slot has been named.
     pub slot: Option<String>,
@@ -161,7 +161,8 @@ pub struct RelayStatus {
     /// so [`Self::undelivered`] is only a lower bound.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub window_at_limit: bool,
-    /// Whether a new event would be read and sent, even if others are blocked or halted.
+    /// Whether the last session would read and send a new event, even if others are blocked or
+    /// halted. Use [`Self::is_delivering`], which also requires that it still runs.
     #[serde(skip)]
     pub can_deliver: bool,
     /// Commit time of the oldest unsettled event.
@@ -216,12 +217,11 @@ impl RelayStatus {
     pub fn set_state(&mut self, state: State, causes: Vec<Clause>) {
         self.state = state;
         self.state_causes = causes;
-        self.waits_for_active_instance = false;
     }
 
-    /// Whether another instance has the stream, whether or not this one is ready to take over.
-    pub const fn is_standing_by(&self) -> bool {
-        self.waits_for_active_instance || matches!(self.state, State::Standby { .. })
+    /// Whether a new event would be read and sent now.
+    pub const fn is_delivering(&self) -> bool {
+        self.ownership.is_owner() && self.can_deliver
     }
 
     /// WAL bytes that the slot still keeps for this relay, as far as it has heard from the server.
@@ -290,7 +290,7 @@ impl RelayStatus {
     /// events that the last session reported, except in a standby, which has no events.
     pub fn set_pauses_between_sessions(&mut self, mut pauses: Vec<PausedSink>) {
         for pause in &mut pauses {
-            if !self.is_standing_by()
+            if !self.ownership.is_standby()
                 && let Some(known) = self.paused.iter().find(|known| known.sink == pause.sink)
             {
                 pause.events = known.events;
@@ -344,7 +344,7 @@ impl RelayStatus {
         }
 
         // A standby reports no waiting events, because the active instance delivers them.
-        if self.is_standing_by() {
+        if self.ownership.is_standby() {
             self.window_events = 0;
             self.window_bytes = 0;
             self.oldest_unacknowledged = None;

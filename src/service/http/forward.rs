@@ -6,8 +6,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::primitives::failure::Failure;
 use crate::relay::control::{ParkedAnswer, ParkedRequest, REQUEST_TIMEOUT};
-use crate::relay::instances::StreamRole;
-use crate::relay::status::state::State;
+use crate::relay::ownership::Ownership;
 use crate::service::status::Status;
 
 /// How long a standby waits for the active instance's entry, which is missing for a moment after
@@ -24,11 +23,11 @@ pub(super) async fn send_to_active_instance(
     let received_at = Instant::now();
     let instances = &status.instances;
     if let Some(forwarder) = status.forwarder.clone() {
-        // `Waiting` means that another process has the stream, so its entry should appear soon.
-        if instances.role().is_waiting() {
+        // If another process has the stream, its entry should appear soon.
+        if instances.ownership().is_waiting() {
             drop(timeout(ACTIVE_ENTRY_TIMEOUT, instances.wait_for_other_active()).await);
         }
-        if instances.role() != StreamRole::Active && instances.roster().active().is_some() {
+        if !instances.ownership().is_owner() && instances.roster().active().is_some() {
             // A request is forwarded through a row in the database. The task continues if the
             // client disconnects, so that it still frees that row.
             let task =
@@ -41,7 +40,7 @@ pub(super) async fn send_to_active_instance(
         }
     }
 
-    if let State::Standby { holder } = status.relay().state {
+    if let Ownership::Standby { holder } = instances.ownership() {
         let mut message = format!("this relay is in standby: the source is held by {holder}");
         if status.forwarder.is_some() {
             message += ", which takes no forwarded requests; it may still be starting";

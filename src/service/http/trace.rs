@@ -17,7 +17,6 @@ use crate::admin::trace::{TraceSelection, TracedEvent, trace};
 use crate::primitives::advice::TRACE;
 use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
-use crate::relay::status::state::State;
 
 pub(super) const PATH: &str = "/trace";
 
@@ -59,9 +58,7 @@ async fn trace_events(
     // This asks the relay for the matching events in its memory. It gives `None` if the relay is
     // inactive or fails to answer.
     let locate_in_memory = |filter| async move {
-        let is_active =
-            !matches!(status.relay().state, State::Standby { .. } | State::Starting { .. });
-        if !is_active {
+        if !status.instances.ownership().is_owner() {
             return None;
         }
         let answer = status.requests.send_request(ParkedRequest::Locate(filter));

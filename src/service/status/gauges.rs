@@ -66,6 +66,7 @@ fn relay_gauges(relay: &RelayStatus) -> Gauges {
             "version",
             [(env!("CARGO_PKG_VERSION"), Some(1.0))],
         ),
+        gauge("active", "1 while this relay is the active one", one_if(relay.ownership.is_owner())),
         labeled_gauge("state", "1 for the current state", "state", State::NAMES.map(state)),
         gauge(
             "wal_pressure",

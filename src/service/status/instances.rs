@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Attention, Section, StatusSnapshot};
-use crate::relay::instances::{InstanceEntry, MadeWay, Roster};
+use crate::relay::instances::{InstanceEntry, InstanceState, MadeWay, Roster};
 use crate::relay::pause::PausedSink;
 use crate::relay::status::state::{ParkedStatus, State};
 
@@ -17,7 +17,7 @@ const MAX_REPORTED_ENTRIES: usize = 10;
 pub struct InstanceStatus {
     pub name: String,
     pub version: String,
-    pub state: String,
+    pub state: InstanceState,
     /// Whether this is the instance that has produced the status.
     pub is_this: bool,
     pub is_active: bool,
@@ -27,6 +27,9 @@ pub struct InstanceStatus {
     /// the configuration differs and the version does too, because a changed default may then
     /// be the only difference.
     pub has_same_config: Option<bool>,
+    /// Whether the instance that answers could make way for this one.
+    #[serde(skip)]
+    pub can_replace_this_instance: bool,
     /// Why the instance has given the stream to a standby, if its last session ended that way. The
     /// JSON has this in `description`.
     #[serde(skip)]
@@ -47,7 +50,12 @@ impl InstanceStatus {
             // exchange their entries. That claim is therefore ignored if the latest read of the
             // entries has failed, or if this instance is active itself.
             let is_active = other.is_active && roster.is_current && !own.is_active;
-            list.push(Self { is_active, is_outdated: !roster.is_current, ..Self::of(other, own) });
+            list.push(Self {
+                is_active,
+                is_outdated: !roster.is_current,
+                can_replace_this_instance: other.can_replace(&own.config_digest),
+                ..Self::of(other, own)
+            });
         }
         for instance in &mut list {
             instance.description = instance.describe();
@@ -63,19 +71,12 @@ impl InstanceStatus {
             name: entry.name.clone(),
             version: entry.version.clone(),
             state: entry.state.clone(),
-            is_this: false,
             is_active: entry.is_active,
             is_worse: entry.is_worse,
             has_same_config: is_known.then_some(is_same),
             made_way: entry.made_way.clone(),
-            is_outdated: false,
-            description: String::new(),
+            ..Self::default()
         }
-    }
-
-    /// Whether this is a ready standby for which the instance that answers could make way.
-    pub(super) fn can_replace_this_instance(&self) -> bool {
-        !self.is_this && self.state == "standby" && self.has_same_config == Some(true)
     }
 
     /// Describes the instance, as in `pid 7 on web-1: streaming, active, version 0.7.0`.
@@ -83,7 +84,7 @@ impl InstanceStatus {
         let version = format!("version {}", self.version);
         let state = match self.is_outdated {
             true => format!("unknown (last seen as {})", self.state),
-            false => self.state.clone(),
+            false => self.state.to_string(),
         };
         let mut facts = vec![state.as_str()];
         for (applies, fact) in [

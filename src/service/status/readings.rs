@@ -37,8 +37,6 @@ pub struct Readings {
     pub relay: RelayStatus,
     /// The monitor's latest report, even if it is outdated.
     pub monitor: SlotReport,
-    /// Whether this is the active instance, which reads the source.
-    pub is_active: bool,
     /// Whether the relay has run too briefly to tell that its sinks work.
     pub is_warming_up: bool,
     /// Whether every sink is paused, or was paused so recently that the relay has had no time to
@@ -107,7 +105,6 @@ impl History {
         &mut self,
         relay: RelayStatus,
         monitor: SlotReport,
-        is_active: bool,
         failures: Vec<FailureCount>,
         now: Moment,
     ) -> Readings {
@@ -117,13 +114,13 @@ impl History {
         let delivered = (unpaused_events(&relay) > 0).then_some(delivered);
 
         // A relay on standby has no position of its own.
-        let has_position = relay.confirmed.lsn() != Lsn::ZERO && !relay.is_standing_by();
+        let has_position = relay.confirmed.lsn() != Lsn::ZERO && !relay.ownership.is_standby();
         let is_behind = relay.received.lsn().max(monitor.wal_position) > relay.confirmed.lsn();
         // A backfill holds the position back by design.
         let should_advance = has_position && is_behind && monitor.backfill.is_none();
         let confirmed = should_advance.then_some(relay.confirmed.lsn());
 
-        if is_active && self.first_active_at.is_none() {
+        if relay.ownership.is_owner() && self.first_active_at.is_none() {
             self.first_active_at = Some(now);
         }
         let has_just_started =
@@ -149,7 +146,6 @@ impl History {
             failures,
             relay,
             monitor,
-            is_active,
             ..Readings::default()
         }
     }

@@ -14,7 +14,7 @@ use super::automatic_resend::AutomaticResend;
 use super::run::{AuditRuns, RUN_INTERVAL};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Connector, Settings, SqlSession};
-use crate::postgres::jobs::latest_session::LatestSession;
+use crate::postgres::store::latest_session::LatestSession;
 use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::{StoredState, amend_state};

@@ -20,8 +20,8 @@ use super::scope::AuditScope;
 use super::search::{count_deliveries, ids_with_receipts, receipt_sources};
 use super::table_audit::AuditCursor;
 use crate::postgres::client::SqlSession;
-use crate::postgres::jobs::latest_session::LatestSession;
 use crate::postgres::jobs::resend::SelectedRow;
+use crate::postgres::store::latest_session::LatestSession;
 use crate::postgres::store::receipts::{
     AuditStore, CopiedRows, MAX_UNACCOUNTED, ReceiptSource, UnaccountedRow,
 };

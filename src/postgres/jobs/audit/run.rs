@@ -21,7 +21,7 @@ use super::repair::{RepairRecord, RepairSearch};
 use super::scope::AuditScope;
 use super::table_audit::{AuditCursor, TableAudit};
 use crate::postgres::client::{CANCELED, LOCK_NOT_AVAILABLE, is_persistent};
-use crate::postgres::jobs::latest_session::LatestSession;
+use crate::postgres::store::latest_session::LatestSession;
 use crate::postgres::store::receipts::{
     AuditProgress, MAX_UNACCOUNTED, UnaccountedRow, current_receipt_horizon,
 };

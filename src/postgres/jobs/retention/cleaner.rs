@@ -20,13 +20,15 @@ use super::table::{CleanedTable, CleaningMethod};
 use super::work::{Cleaning, CleaningStep};
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{Connector, LOCK_NOT_AVAILABLE, RenewedSession, Settings};
-use crate::postgres::jobs::latest_session::LatestSession;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::extra_row::instances::InstanceFollower;
 use crate::postgres::store::format;
+use crate::postgres::store::latest_session::LatestSession;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::Metrics;
+use crate::relay::instances::InstanceChannel;
 use crate::report::cleaning::CleaningReport;
 use crate::report::cleaning::KeepReason;
 
@@ -60,8 +62,7 @@ impl Cleaner {
         config: &Config<PostgresConfig>,
         settings: &Settings,
         metrics: Arc<Metrics>,
-        latest_session: LatestSession,
-        is_standby: impl Fn() -> bool + Send + 'static,
+        instances: &InstanceFollower,
     ) -> Self {
         let mut task = JoinSet::new();
         // A relay without a configured slot name stores no state, so it cannot know which rows are
@@ -73,13 +74,13 @@ impl Cleaner {
                 slot,
                 metrics,
                 session: Connector::new(config, settings).session("cleaning"),
-                latest_session,
+                latest_session: instances.latest_session.clone(),
                 awaits_session: false,
                 last_warnings: HashMap::new(),
                 tables_with_backlog: HashSet::new(),
                 needs_recheck: false,
             };
-            task.spawn(work.run(is_standby));
+            task.spawn(work.run(instances.channel.clone()));
         }
         Self { _task: task }
     }
@@ -115,10 +116,10 @@ struct CleanerTask {
 }
 
 impl CleanerTask {
-    async fn run(mut self, is_standby: impl Fn() -> bool) {
+    async fn run(mut self, instances: InstanceChannel) {
         let mut failures = 0;
         loop {
-            if is_standby() {
+            if instances.ownership().is_standby() {
                 // A standby does not clean, so it would report its last findings forever.
                 self.metrics.cleaning.overdue_rows.set(0);
                 self.metrics.cleaning.missing_partitions.set(0);
@@ -141,7 +142,7 @@ impl CleanerTask {
                 }
             };
             let next_run_at = Instant::now() + pause;
-            while Instant::now() < next_run_at && !is_standby() {
+            while Instant::now() < next_run_at && !instances.ownership().is_standby() {
                 sleep_until(next_run_at.min(Instant::now() + TAKEOVER_CHECK_INTERVAL)).await;
                 if self.awaits_session && self.latest_session.epoch() != epoch_before_run {
                     break;

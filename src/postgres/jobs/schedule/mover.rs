@@ -84,8 +84,8 @@ async fn run(
 
         // While the relay cannot send events, they stay in their schedule tables, where the
         // application can still cancel them.
-        let can_deliver = relay.borrow().can_deliver;
-        if !can_deliver || relay.borrow().is_every_sink_paused() {
+        let is_delivering = relay.borrow().is_delivering();
+        if !is_delivering || relay.borrow().is_every_sink_paused() {
             // An unused connection is closed when its renewal is due, so that it cannot delay a
             // server shutdown.
             if session.renew_at().is_some_and(|at| at <= began) {

@@ -317,7 +317,7 @@ fn a_standby_assumes_that_active_shards_park_until_their_lag_disproves_it() {
     // this relay's set.
     let filled_by = |samples: u64, budget: Option<u64>, is_shard: bool| {
         let mut fixture = Fixture::new(Some(WalVolume::Size(2000 * MIB)));
-        fixture.relay.state = State::Standby { holder: String::new() };
+        fixture.relay.ownership = Ownership::Standby { holder: String::new() };
         let mut holder = None;
         for n in 1..=samples {
             let mut sample = sample_with_lag(5 * n * MIB);

@@ -27,15 +27,15 @@ use super::{
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::quote::literal;
+use crate::postgres::store::latest_session::LatestSession;
 use crate::postgres::store::lease;
 use crate::postgres::store::parked::EpochClaim;
 use crate::postgres::store::process::ThisProcess;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
-use crate::relay::instances::{
-    InstanceChannel, InstanceEntry, RENEWAL_INTERVAL, StoredRoster, StreamRole,
-};
+use crate::relay::instances::{InstanceChannel, InstanceEntry, RENEWAL_INTERVAL, StoredRoster};
+use crate::relay::ownership::Ownership;
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time for which an exchange may delay its caller.
@@ -61,6 +61,8 @@ pub struct InstanceFollower {
     pub channel: InstanceChannel,
     /// This is `None` for a relay without stored state.
     pub forwarder: Option<Arc<RequestForwarder>>,
+    /// The background jobs share this.
+    pub latest_session: LatestSession,
     process: ThisProcess,
     state: Arc<Mutex<ExchangeState>>,
 }
@@ -69,8 +71,6 @@ pub struct InstanceFollower {
 struct ExchangeState {
     /// Whether the relay is known to have stored state in the current format.
     is_enabled: bool,
-    /// The epoch of this instance's latest session, or `None` before its first.
-    claim: Option<EpochClaim>,
     next_exchange_at: Instant,
 }
 
@@ -115,11 +115,11 @@ impl InstanceFollower {
     ) -> Self {
         let forwarder_for =
             |slot: &str| Arc::new(RequestForwarder::new(&config.name, slot, settings));
-        let state =
-            ExchangeState { is_enabled: false, claim: None, next_exchange_at: Instant::now() };
+        let state = ExchangeState { is_enabled: false, next_exchange_at: Instant::now() };
         Self {
             channel,
             forwarder: config.source.slot.as_deref().map(forwarder_for),
+            latest_session: LatestSession::default(),
             process: ThisProcess::new(),
             state: Arc::new(Mutex::new(state)),
         }
@@ -135,7 +135,7 @@ impl InstanceFollower {
     /// and its epoch is still the stored one.
     pub fn start_session(&self, claim: EpochClaim) {
         self.enable();
-        self.state.lock().claim = Some(claim);
+        self.latest_session.record(claim);
     }
 
     /// Reads the other instances' entries, without writing anything.
@@ -169,7 +169,7 @@ impl InstanceFollower {
     /// the process exits in between, this releases that lease. Any other lease is left to expire,
     /// because a failed session may still have events in flight.
     pub async fn leave(&self) {
-        self.channel.set_role(StreamRole::Gone);
+        self.channel.leave();
         let Some(forwarder) = &self.forwarder else { return };
         let has_kept_lease = self.channel.has_kept_lease();
         if !has_kept_lease && !self.channel.may_have_stored_entry() {
@@ -180,7 +180,7 @@ impl InstanceFollower {
             if has_kept_lease {
                 lease::release(&session, &forwarder.slot).await?;
             }
-            // With the role `Gone`, the write removes the entry. It is repeated if the row or the
+            // With `Ownership::Gone`, the write removes the entry. It is repeated if the row or the
             // epoch has changed since the read.
             while let Some(reading) = self.read(&session).await? {
                 if self.write_own_entry(&session, &reading).await? {
@@ -282,12 +282,12 @@ impl InstanceFollower {
     /// Returns this instance's entry, or `None` if nobody would read it. An instance that stands by
     /// counts the stream's holder as a reader, even if the holder has no entry yet.
     fn entry_to_store(&self, reading: &InstancesReading, has_others: bool) -> Option<Value> {
-        let is_needed = match self.channel.role() {
-            StreamRole::Waiting { .. } | StreamRole::LacksBroker => {
+        let is_needed = match self.channel.ownership() {
+            Ownership::Unowned | Ownership::Owner => has_others,
+            Ownership::Gone => false,
+            Ownership::LacksBroker | Ownership::Standby { .. } | Ownership::Obstructed => {
                 has_others || reading.is_stream_held
             }
-            StreamRole::BetweenSessions | StreamRole::Active => has_others,
-            StreamRole::Gone => false,
         };
         if !is_needed {
             return None;
@@ -295,19 +295,14 @@ impl InstanceFollower {
 
         let mut entry = self.channel.own_entry();
         entry.epoch = reading.epoch;
-        entry.is_active = self.current_claim(reading.epoch).is_some();
+        // An owner may not have noticed yet that another session has fenced its own.
+        entry.is_active &= self.latest_session.epoch() == Some(reading.epoch);
         if !entry.is_active {
             entry.renewed_at = Some(reading.renewal_time());
             // The report has what only the active instance knows, such as the parked events.
             entry.report = None;
         }
         serde_json::to_value(entry).ok()
-    }
-
-    /// Returns the claim of this instance's session, if that session is running and has `epoch`.
-    fn current_claim(&self, epoch: i64) -> Option<EpochClaim> {
-        let claim = self.state.lock().claim.clone()?;
-        (claim.epoch == epoch && self.channel.role() == StreamRole::Active).then_some(claim)
     }
 
     /// Spawns a task for the request in `reading`, if there is one for this instance. The query
@@ -321,7 +316,8 @@ impl InstanceFollower {
             began,
         };
         if reading.request().is_some_and(|request| request.awaits(reading.epoch, reading.now))
-            && let Some(claim) = self.current_claim(reading.epoch)
+            && self.channel.ownership().is_owner()
+            && let Some(claim) = self.latest_session.claim().filter(|it| it.epoch == reading.epoch)
             && let Some(forwarder) = self.forwarder.clone()
         {
             let relay = relay.clone();

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::tests::outage_of;
 use super::{Fitness, FitnessTracker, Observation};
-use crate::relay::instances::{InstanceEntry, StreamRole};
+use crate::relay::instances::{InstanceEntry, InstanceState};
+use crate::relay::ownership::Ownership;
 
 const INSTANCES: usize = 3;
 const SINKS: u8 = 2;
@@ -135,16 +136,16 @@ impl World {
     /// Lets the instance compare itself with the others, and then make way or take a free stream.
     fn decide(&mut self, index: usize) {
         let others = self.roster_of(index);
-        let role = match self.active {
-            Some(active) if active == index => StreamRole::Active,
-            Some(_) => StreamRole::Waiting { is_holder_live_instance: true },
-            None => StreamRole::BetweenSessions,
+        let ownership = match self.active {
+            Some(active) if active == index => Ownership::Owner,
+            Some(_) => Ownership::Standby { holder: String::new() },
+            None => Ownership::Unowned,
         };
         let now = self.start + Duration::from_secs(self.second);
         let Instance { tracker, faults, .. } = &mut self.instances[index];
         tracker.observe(Observation {
             others: &others,
-            role,
+            ownership: &ownership,
             down_sinks: &sink_names(*faults),
             now,
         });
@@ -153,7 +154,7 @@ impl World {
         if self.active.is_none() && (has_yielded || !tracker.must_yield(CONFIG, &others)) {
             self.active = Some(index);
         } else if tracker.reason_to_make_way(CONFIG, &others, now).is_some() {
-            assert_eq!(role, StreamRole::Active);
+            assert!(ownership.is_owner());
             self.handovers += 1;
             self.free_stream();
         }
@@ -184,7 +185,7 @@ impl World {
         let is_active = self.active == Some(index);
         let is_ready = !is_active && instance.tracker.fitness == Fitness::Fit;
         instance.entry = Some(InstanceEntry {
-            state: if is_ready { "standby" } else { "blocked" }.to_owned(),
+            state: if is_ready { InstanceState::Standby } else { InstanceState::default() },
             is_active,
             config_digest: CONFIG.to_owned(),
             faults: instance

@@ -1,25 +1,32 @@
 use super::*;
+use crate::relay::instances::InstanceState;
+use crate::relay::status::state::State;
 
 const CONFIG: &str = "same";
 const SECOND: Duration = Duration::from_secs(1);
-const WAITING: StreamRole = StreamRole::Waiting { is_holder_live_instance: true };
+const WAITING: Ownership = Ownership::Standby { holder: String::new() };
 
 /// An instance whose sinks have the same names as their faults.
 struct Subject {
     tracker: FitnessTracker,
-    role: StreamRole,
+    ownership: Ownership,
     down_sinks: Vec<String>,
     now: Instant,
 }
 
 impl Subject {
-    fn new(role: StreamRole) -> Self {
-        Self { tracker: FitnessTracker::default(), role, down_sinks: vec![], now: Instant::now() }
+    fn new(ownership: Ownership) -> Self {
+        Self {
+            tracker: FitnessTracker::default(),
+            ownership,
+            down_sinks: vec![],
+            now: Instant::now(),
+        }
     }
 
     /// Returns an instance that has passed a test, and has then lost these sinks.
-    fn having_lost(sinks: &[&str], role: StreamRole) -> Self {
-        let mut subject = Self::new(role);
+    fn having_lost(sinks: &[&str], ownership: Ownership) -> Self {
+        let mut subject = Self::new(ownership);
         subject.test_finds(&[]);
         subject.down_sinks = names(sinks);
         subject.test_finds(sinks);
@@ -34,8 +41,8 @@ impl Subject {
     fn watch(&mut self, others: &[InstanceEntry], duration: Duration) {
         for step in [Duration::ZERO, duration] {
             self.now += step;
-            let Self { role, now, .. } = *self;
-            self.tracker.observe(Observation { others, role, down_sinks: &self.down_sinks, now });
+            let Self { tracker, ownership, down_sinks, now } = self;
+            tracker.observe(Observation { others, ownership, down_sinks, now: *now });
         }
     }
 
@@ -59,7 +66,7 @@ fn names(sinks: &[&str]) -> Vec<String> {
 
 fn standby_with(faults: &[&str]) -> InstanceEntry {
     InstanceEntry {
-        state: "standby".to_owned(),
+        state: InstanceState::Standby,
         config_digest: CONFIG.to_owned(),
         faults: Some(names(faults)),
         ..InstanceEntry::default()
@@ -67,7 +74,7 @@ fn standby_with(faults: &[&str]) -> InstanceEntry {
 }
 
 fn active_with(faults: &[&str]) -> InstanceEntry {
-    InstanceEntry { state: "streaming".to_owned(), is_active: true, ..standby_with(faults) }
+    InstanceEntry { state: (&State::Streaming).into(), is_active: true, ..standby_with(faults) }
 }
 
 #[test]
@@ -84,7 +91,7 @@ fn a_new_instance_with_a_fault_that_the_active_one_lacks_is_worse_until_it_passe
     }
 
     // Once it has delivered alone, it no longer yields.
-    subject.role = StreamRole::Active;
+    subject.ownership = Ownership::Owner;
     subject.watch(&[], SECOND);
     assert!(subject.is_worse());
     assert!(!subject.tracker.must_yield(CONFIG, &[]));
@@ -113,11 +120,14 @@ fn the_active_instance_makes_way_only_for_a_ready_and_better_standby_with_its_co
         (standby_with(&["kafka", "webhook"]), false),
         (standby_with(&["another"]), false),
         (InstanceEntry { faults: None, ..better.clone() }, false),
-        (InstanceEntry { state: "halted".to_owned(), ..better.clone() }, false),
+        (
+            InstanceEntry { state: InstanceState::Other("halted".to_owned()), ..better.clone() },
+            false,
+        ),
         (InstanceEntry { config_digest: "changed".to_owned(), ..better }, false),
     ] {
         let others = [standby];
-        let mut subject = Subject::having_lost(&["kafka", "webhook"], StreamRole::Active);
+        let mut subject = Subject::having_lost(&["kafka", "webhook"], Ownership::Owner);
         subject.watch(&others, PATIENCE);
         assert_eq!(subject.makes_way(&others), makes_way, "{others:?}");
     }
@@ -126,7 +136,7 @@ fn the_active_instance_makes_way_only_for_a_ready_and_better_standby_with_its_co
 #[test]
 fn a_sink_that_works_again_for_a_moment_moves_nothing() {
     let others = [standby_with(&[])];
-    let mut subject = Subject::having_lost(&["kafka"], StreamRole::Active);
+    let mut subject = Subject::having_lost(&["kafka"], Ownership::Owner);
     subject.watch(&others, PATIENCE);
     assert!(subject.makes_way(&others));
 
@@ -144,7 +154,7 @@ fn a_missing_topic_is_better_than_no_broker() {
     let topic =
         FaultId { digest: "topic".to_owned(), sink: "kafka".to_owned(), is_whole_sink: false };
     let standbys = [InstanceEntry { fault_ids: vec![topic.clone()], ..standby_with(&["topic"]) }];
-    let mut active = Subject::having_lost(&["kafka"], StreamRole::Active);
+    let mut active = Subject::having_lost(&["kafka"], Ownership::Owner);
     active.watch(&standbys, PATIENCE);
     assert!(active.makes_way(&standbys));
 
@@ -157,7 +167,7 @@ fn a_missing_topic_is_better_than_no_broker() {
 
 #[test]
 fn of_two_instances_with_different_faults_the_active_one_is_fit() {
-    let mut subject = Subject::having_lost(&["kafka"], StreamRole::Active);
+    let mut subject = Subject::having_lost(&["kafka"], Ownership::Owner);
     subject.watch(&[standby_with(&[])], PATIENCE);
     assert!(subject.is_worse());
     subject.watch(&[standby_with(&["webhook"])], Duration::ZERO);
@@ -166,7 +176,7 @@ fn of_two_instances_with_different_faults_the_active_one_is_fit() {
 
 #[test]
 fn tests_run_only_beside_another_instance_and_while_there_is_trouble() {
-    let mut lone = Subject::having_lost(&["kafka"], StreamRole::Active);
+    let mut lone = Subject::having_lost(&["kafka"], Ownership::Owner);
     lone.watch(&[], SECOND);
     assert!(!lone.tracker.needs_test);
     assert_eq!(lone.tracker.fault_ids(), None);
@@ -188,4 +198,14 @@ fn an_uncompared_instance_yields_only_to_another_configuration() {
     assert!(!subject.tracker.must_yield(CONFIG, &[]));
     assert!(!subject.tracker.must_yield(CONFIG, &[active_with(&[])]));
     assert!(subject.tracker.must_yield("changed", &[active_with(&[])]));
+}
+
+#[test]
+fn a_fit_instance_whose_sink_cannot_start_is_tested_again() {
+    for (ownership, needs_test) in [(Ownership::Unowned, false), (Ownership::LacksBroker, true)] {
+        let mut subject = Subject::new(ownership);
+        subject.test_finds(&[]);
+        subject.watch(&[active_with(&[])], SECOND);
+        assert_eq!(subject.tracker.needs_test, needs_test);
+    }
 }

@@ -5,6 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::config::AlertMetric;
+use crate::relay::ownership::Ownership;
 use crate::relay::status::state::{
     BlockedDestination, Clause, LastError, OldestUnsettledEvent, SinkStatus, State,
 };
@@ -197,11 +198,10 @@ fn assert_stated_once(status: &StatusSnapshot, texts: &[&str]) {
         }
     }
 
-    let is_active = true;
     let failures = Vec::new();
-    let StatusSnapshot { relay, monitor, .. } = status;
-    let readings =
-        History::default().take_readings(relay, monitor, is_active, failures, Moment::now());
+    let StatusSnapshot { mut relay, monitor, .. } = status;
+    relay.ownership = Ownership::Owner;
+    let readings = History::default().take_readings(relay, monitor, failures, Moment::now());
     for metric in AlertMetric::all() {
         let alert = readings.explain(metric);
         let alert = format!("{} {:?} {:?}", alert.headline, alert.details, alert.fix);

@@ -307,14 +307,14 @@ pub(super) const RELOAD_REFUSED: MetricDefinition = MetricDefinition {
 /// Substitutes 0 once this relay has been a standby for [`HANDOVER_SECONDS`]. Only the active relay
 /// knows the parked events, and an unknown value would keep their alerts firing on the standby.
 fn zero_after_handover(readings: &Readings, value: Option<f64>) -> Option<f64> {
-    let is_standby = readings.relay.is_standing_by();
+    let is_standby = readings.relay.ownership.is_standby();
     let seconds_in_state = readings.time.seconds_since(readings.relay.state_since);
     if is_standby && seconds_in_state >= HANDOVER_SECONDS { Some(0.0) } else { value }
 }
 
 /// Whether this relay is active, or stands by for one that is.
 fn has_active_relay(readings: &Readings) -> bool {
-    readings.is_active || readings.relay.is_standing_by()
+    readings.relay.ownership.is_owner() || readings.relay.ownership.is_standby()
 }
 
 /// Returns the topics whose partition count has changed recently.

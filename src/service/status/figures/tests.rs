@@ -3,8 +3,7 @@
 //! `M` is `AlertMetric`. A `History` remembers earlier readings, from which it derives durations
 //! and rates.
 //!
-//! A metric that answers a question, such as `RelayActive`, is 1 or 0. `Readings::is_active` says
-//! whether this instance holds the slot.
+//! A metric that answers a question, such as `RelayActive`, is 1 or 0.
 
 use super::super::readings::{History, Moment};
 use super::*;
@@ -19,6 +18,7 @@ use crate::primitives::advice::CHECK;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::ownership::Ownership;
 use crate::relay::status::state::{
     BlockedDestination, Clause, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
     SinkStatus,
@@ -26,8 +26,6 @@ use crate::relay::status::state::{
 use crate::report::lag::{LagReport, UnreadStatus};
 use crate::service::status::{ProblemTracker, StatusSnapshot};
 
-/// Tells `History` that the relay holds the slot.
-const IS_ACTIVE: bool = true;
 const NO_FAILURES: Vec<FailureCount> = Vec::new();
 
 const GIB: f64 = 1_073_741_824.0;
@@ -41,6 +39,7 @@ fn sink(delivered: u64) -> SinkStatus {
 fn streaming_relay() -> RelayStatus {
     RelayStatus {
         state: State::Streaming,
+        ownership: Ownership::Owner,
         slot: Some("orders".to_owned()),
         confirmed: Lsn::new(1000).into(),
         received: Lsn::new(1000).into(),
@@ -72,7 +71,7 @@ fn monitor_report() -> SlotReport {
 
 /// Returns the readings of an active relay without earlier samples or delivery failures.
 fn readings_of(relay: RelayStatus, slot: SlotReport) -> Readings {
-    History::default().take_readings(relay, slot, IS_ACTIVE, NO_FAILURES, Moment::now())
+    History::default().take_readings(relay, slot, NO_FAILURES, Moment::now())
 }
 
 fn after(begin: Moment, seconds: f64) -> Moment {
@@ -111,7 +110,7 @@ fn the_time_since_a_delivery_grows_only_while_events_wait() {
     let mut read_at = |second, delivered, window_events| {
         let relay =
             RelayStatus { window_events, sinks: vec![sink(delivered)], ..streaming_relay() };
-        history.take_readings(relay, monitor_report(), IS_ACTIVE, NO_FAILURES, after(begin, second))
+        history.take_readings(relay, monitor_report(), NO_FAILURES, after(begin, second))
     };
 
     // Three events start to wait at second 100.
@@ -134,7 +133,7 @@ fn parked_events_count_as_undelivered() {
     let begin = Moment::now();
     let mut read_at = |second| {
         let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..streaming_relay() };
-        history.take_readings(relay, monitor_report(), IS_ACTIVE, NO_FAILURES, after(begin, second))
+        history.take_readings(relay, monitor_report(), NO_FAILURES, after(begin, second))
     };
     // The first reading starts the time for which the events have waited.
     read_at(0.0);
@@ -150,7 +149,7 @@ fn a_position_is_stuck_only_while_there_is_wal_past_it() {
     let begin = Moment::now();
     let mut read_at = |second, received| {
         let relay = RelayStatus { received: Lsn::new(received).into(), ..streaming_relay() };
-        history.take_readings(relay, monitor_report(), IS_ACTIVE, NO_FAILURES, after(begin, second))
+        history.take_readings(relay, monitor_report(), NO_FAILURES, after(begin, second))
     };
     // The confirmed position stays at 1000, and the WAL passes it at second 901.
     assert_value(&read_at(0.0, 1000), M::SecondsSinceConfirm, 0.0);
@@ -178,13 +177,7 @@ fn failures_are_counted_by_reason_over_the_last_minute() {
     let mut read_at = |second, total| {
         let reason = "NOT_ENOUGH_REPLICAS".to_owned();
         let failures = vec![FailureCount { sink: "events".to_owned(), reason, total }];
-        history.take_readings(
-            streaming_relay(),
-            monitor_report(),
-            IS_ACTIVE,
-            failures,
-            after(begin, second),
-        )
+        history.take_readings(streaming_relay(), monitor_report(), failures, after(begin, second))
     };
 
     // One delivery fails per second, for 90 seconds.
@@ -326,6 +319,7 @@ fn a_relay_that_stays_a_standby_has_no_parked_events() {
     let standby_for = |seconds: i64| {
         let mut relay = RelayStatus { parked: parked(190), ..streaming_relay() };
         relay.state = State::Standby { holder: "another relay".to_owned() };
+        relay.ownership = Ownership::Standby { holder: "another relay".to_owned() };
         relay.state_since = Timestamp::now().plus_micros(-seconds * 1_000_000);
         // As at the end of a session, the relay forgets the totals of the parking table.
         relay.clear_session();
@@ -442,18 +436,19 @@ fn the_lag_alert_removes_only_the_awaited_database_standbys() {
 fn a_slot_that_a_foreign_client_holds_has_no_active_relay() {
     let held = RelayStatus {
         state: State::Blocked { reason: "slot `orders` is held by pid 7 (`psql`)".to_owned() },
+        ownership: Ownership::Obstructed,
         ..streaming_relay()
     };
-    let other = Readings { is_active: false, ..readings_of(held, monitor_report()) };
+    let other = readings_of(held, monitor_report());
     let (value, explanation) = value_and_explanation(&other, M::RelayActive);
     assert!(value.abs() < f64::EPSILON);
     assert!(explanation.headline.contains("pid 7 (`psql`)"), "{explanation:?}");
 
     // `RelayActive` asks whether any instance is relaying. A standby knows that another instance
     // holds the slot, so it reports 1.
-    let standby = State::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
-    let standby = RelayStatus { state: standby, ..streaming_relay() };
-    let standby = Readings { is_active: false, ..readings_of(standby, monitor_report()) };
+    let ownership = Ownership::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
+    let standby = RelayStatus { ownership, ..streaming_relay() };
+    let standby = readings_of(standby, monitor_report());
     assert_value(&standby, M::RelayActive, 1.0);
 }
 
@@ -504,9 +499,8 @@ fn the_fix_is_worded_for_the_managed_service() {
 #[test]
 fn an_open_transaction_is_not_blamed_for_a_broker_outage() {
     let state = State::Starting { reason: "no broker of `b:1` can be reached".to_owned() };
-    let starting = RelayStatus { state, ..streaming_relay() };
-    let readings =
-        Readings { is_active: false, ..readings_of(starting, report_with_open_transaction()) };
+    let starting = RelayStatus { state, ownership: Ownership::LacksBroker, ..streaming_relay() };
+    let readings = readings_of(starting, report_with_open_transaction());
     for metric in [M::RelayActive, M::SlotActive, M::SlotConfirmedLagBytes] {
         let (_, explanation) = value_and_explanation(&readings, metric);
         assert!(explanation.headline.contains("no broker of `b:1`"), "{metric:?}: {explanation:?}");
@@ -665,7 +659,7 @@ fn every_metric_has_a_specific_explanation() {
         r#"[{"server": "a", "copy": "missing"}, {"server": "b", "copy": "primary"}]"#,
     )
     .unwrap();
-    let mut readings = Readings { is_active: false, ..readings_of(relay, slot) };
+    let mut readings = readings_of(RelayStatus { ownership: Ownership::Unowned, ..relay }, slot);
     readings.reload.refused_since = Some(readings.time);
 
     // No headline may be the generic "`metric` is value". Two metrics have no fault to explain

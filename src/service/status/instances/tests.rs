@@ -97,7 +97,7 @@ fn each_listed_instance_has_a_description() {
     let entry = |name: &str| InstanceEntry {
         name: name.to_owned(),
         version: "1.0.0".to_owned(),
-        state: "standby".to_owned(),
+        state: InstanceState::Standby,
         config_digest: name.to_owned(),
         ..InstanceEntry::default()
     };
@@ -108,11 +108,15 @@ fn each_listed_instance_has_a_description() {
 
     roster.is_current = true;
     let list = InstanceStatus::list(&entry("a"), &roster);
+    assert!(list.iter().all(|instance| !instance.can_replace_this_instance));
     assert_eq!(list[0].description, "a: standby, version 1.0.0, this instance");
     assert_eq!(
         list[1].description,
         "b: standby, version 1.0.0, another configuration, has a sink fault that another instance lacks"
     );
+
+    roster.others[0].config_digest = "a".to_owned();
+    assert!(InstanceStatus::list(&entry("a"), &roster)[1].can_replace_this_instance);
 }
 
 /// A rollout asks `/readyz?rollout` whether an instance can replace another.

@@ -339,7 +339,7 @@ pub(super) fn mention_other_instances(problem: &mut Problem, status: &StatusSnap
     } else if status.is_active()
         // A broker that is connected but accepts nothing would do the same to the standby.
         && !sink.connected
-        && let Some(standby) = status.instances.iter().find(|it| it.can_replace_this_instance())
+        && let Some(standby) = status.instances.iter().find(|it| it.can_replace_this_instance)
     {
         let takeover = "if it can reach the broker, it takes over within about a minute";
         problem.fix += &format!("; `{}` stands by, and {takeover}", standby.name);
@@ -380,7 +380,7 @@ pub(super) fn worse_instance(status: &StatusSnapshot) -> Option<Problem> {
     let sink = &unshared_fault.fault.id.sink;
     let fix = match status.instances.iter().find(|it| !it.is_this && it.name == *better) {
         None => "correct this instance's configuration, or its access to that sink".to_owned(),
-        Some(it) if it.can_replace_this_instance() && status.relay.outage_of(sink).is_some() => {
+        Some(it) if it.can_replace_this_instance && status.relay.outage_of(sink).is_some() => {
             format!(
                 "`{better}` takes over automatically; restore this instance's access to that sink"
             )
@@ -454,7 +454,7 @@ fn catch_up(relay: &RelayStatus) -> Option<Problem> {
         .filter(|obstacle| obstacle.catching_up && relay.outage_of(&obstacle.sink).is_none());
     let events: u64 = recovered.map(|obstacle| obstacle.events).sum();
     // A relay that has stopped delivering reports the reason as a problem of its own.
-    if events == 0 || !relay.can_deliver {
+    if events == 0 || !relay.is_delivering() {
         return None;
     }
 

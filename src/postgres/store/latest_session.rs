@@ -1,4 +1,5 @@
-//! Decides whether a background job may delete rows by this relay's configuration.
+//! Remembers this process's latest session, which decides whether a background job may delete rows
+//! by this relay's configuration.
 //!
 //! Instances can have different configurations, as in a rollout, and a deletion cannot be undone.
 //! So only the one that ran the latest session deletes, which the stored epoch proves. That session
@@ -24,25 +25,28 @@ pub struct LatestSession {
 
 impl LatestSession {
     /// Records that a session has started under `claim`.
-    pub fn record(&self, claim: EpochClaim) {
+    pub(super) fn record(&self, claim: EpochClaim) {
         *self.claim.lock() = Some((claim, Instant::now()));
     }
 
+    pub(super) fn claim(&self) -> Option<EpochClaim> {
+        self.claim.lock().as_ref().map(|(claim, _)| claim.clone())
+    }
+
     /// Returns the session's epoch, or `None` before the first session.
-    pub(super) fn epoch(&self) -> Option<i64> {
+    pub fn epoch(&self) -> Option<i64> {
         self.claim.lock().as_ref().map(|(claim, _)| claim.epoch)
     }
 
     /// Returns how long ago the session started, or zero before the first session.
-    pub(super) fn age(&self) -> Duration {
+    pub fn age(&self) -> Duration {
         self.claim.lock().as_ref().map_or(Duration::ZERO, |(_, started)| started.elapsed())
     }
 
     /// Returns whether there was a session, and its epoch is still the stored one.
-    pub(super) async fn is_current(&self, session: &SqlSession) -> Result<bool, Failure> {
-        let has_epoch = self.claim.lock().as_ref().map(|(claim, _)| claim.has_epoch_sql());
-        let Some(has_epoch) = has_epoch else { return Ok(false) };
-        let sql = format!("SELECT {has_epoch}");
+    pub async fn is_current(&self, session: &SqlSession) -> Result<bool, Failure> {
+        let Some(claim) = self.claim() else { return Ok(false) };
+        let sql = format!("SELECT {}", claim.has_epoch_sql());
         Ok(session.query_one("checking the relay's epoch", &sql, &[]).await?.get(0))
     }
 }
