@@ -170,8 +170,8 @@ pub mod internals {
     pub mod sink {
 
         pub use crate::sink::{
-            BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Sink, SinkClient,
-            SinkUpdate,
+            BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Recall,
+            Sink, SinkClient, SinkUpdate,
         };
         pub use crate::sink::{kafka, rabbitmq};
     }

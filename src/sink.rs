@@ -11,8 +11,8 @@
 //!    └──── Mailbox: SinkUpdate::Outcome, SinkUpdate::Reset ◀─┘
 //! ```
 //!
-//! A *delivery* is one event for one sink. To *withdraw* deliveries is to take them back from the
-//! sink, so that the relay can park or skip them. In a *test start*, as for `pgoutbox check`, a
+//! A *delivery* is one event for one sink. The relay takes deliveries back from a sink with a
+//! [`Recall`]. In a *test start*, as for `pgoutbox check`, a
 //! sink connects and checks its settings, but creates and sends nothing.
 //!
 //! A *transient* [`Failure`] ends by itself, and a *fixable* one needs an operator. Its *scope*
@@ -30,7 +30,8 @@
 //! - `null`, a sink for benchmarks and tests, which discards every event;
 //! - `request`, the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per
 //!   event or batch;
-//! - `mailbox`, the queue that carries a sink's updates to the relay;
+//! - `mailbox`, which carries a sink's updates to the relay, and says when the sink may accept
+//!   events;
 //! - `start`, which starts the configured sinks, either for delivery or in a test start;
 //! - `broker_wait`, which says how long a start waits for the broker;
 //! - `fault`, which compares startup failures, so that a reload can tell a new failure from an
@@ -216,7 +217,96 @@ pub struct TestStartDetails {
     pub notes: Vec<Failure>,
 }
 
+/// The properties of a sink that never change while it runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Capabilities {
+    pub lane_limit: LaneLimit,
+    /// The sink's limit on events in flight, if it has one, which the relay divides among the
+    /// destinations. Such a sink must have `LaneLimit::Fixed(1)`.
+    pub concurrency: Option<usize>,
+    /// The most events in one request, for a sink with a `concurrency`. The relay enqueues up to
+    /// this many events of one destination and then calls [`SinkClient::end_batch`]. The sink does
+    /// not mix them with other events, and reports their outcomes with [`SinkUpdate::of_request`].
+    pub batch_size: usize,
+    /// How long the receiver may work on a request, for a sink with a `concurrency`. If a request
+    /// is cancelled, the relay keeps its lanes closed for the rest of that time.
+    pub request_timeout: Duration,
+    /// Whether the receiver may discard an event that it has already received.
+    pub deduplicates: bool,
+}
+
+impl Capabilities {
+    /// Describes a sink that streams its events to a broker, which keeps every one of them.
+    pub const fn streaming(lane_limit: LaneLimit) -> Self {
+        Self {
+            lane_limit,
+            concurrency: None,
+            batch_size: 1,
+            request_timeout: Duration::ZERO,
+            deduplicates: false,
+        }
+    }
+}
+
+/// What a sink can tell an operator. Nothing here affects delivery.
+#[derive(Debug, Default)]
+pub struct SinkDiagnostics {
+    /// Describes the quota that the broker is enforcing, if any.
+    pub throttling: Option<String>,
+    /// The topics whose partition count has changed recently, so that keys have moved.
+    pub repartitioned_topics: Vec<String>,
+    /// The topics that were recently recreated or truncated, and so have lost records.
+    pub recreated_topics: Vec<String>,
+    pub test_start: TestStartDetails,
+}
+
+/// What the relay tells its sinks about the stream. A sink ignores what it has no use for.
+#[derive(Clone, Copy, Debug)]
+pub enum SessionNews<'a> {
+    /// A session begins, and none of its events is enqueued yet.
+    Began(&'a DeduplicationScope),
+    /// The latest record of each Kafka partition, of all sinks, so that a sink can notice a topic
+    /// that no longer has it. They were acknowledged before the session began.
+    LatestRecords(&'a [ReceiptedRecord]),
+    /// The oldest unconfirmed event was read at most this long ago. The events of that period
+    /// would be sent again if the session ended now, so the Kafka sink must not
+    /// [retire](crate::sink::kafka) their topics yet.
+    UnconfirmedAge(Duration),
+}
+
+/// Why the relay takes deliveries back from a sink. Each reason asks for more than those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Recall {
+    /// The relay cannot afford to wait for [stalled](SinkUpdate::Stalled) lanes, for example
+    /// because their deliveries fill its window. The sink gives them up only once they have timed
+    /// out, so this may have no effect.
+    Stalled,
+    /// The whole sink is unreachable or blocked, and the relay wants to park or skip its
+    /// deliveries. The sink *withdraws* them from its client, and accepts nothing until the broker
+    /// answers again. The broker can still store what was transmitted before.
+    Outage,
+    /// Another instance may send newer events of the same keys from now on. The sink *aborts* its
+    /// deliveries: it closes the connections that still carry any, without waiting for the broker.
+    /// A sink that has nothing left to transmit keeps its connections.
+    LostStream,
+}
+
 pub trait SinkClient: Debug + Send + Sync {
+    /// The relay asks once, when it takes the sink into use.
+    fn capabilities(&self) -> Capabilities;
+
+    /// The relay asks a few times per second, never for each event.
+    fn status(&self) -> SinkDiagnostics {
+        SinkDiagnostics::default()
+    }
+
+    /// The Kafka cluster that acknowledges the deliveries, for their receipts.
+    fn cluster(&self) -> Option<&ClusterIdentity> {
+        None
+    }
+
+    fn inform(&mut self, _news: SessionNews<'_>) {}
+
     /// Returns the event's lane, and whether events of that lane may be enqueued now. By default
     /// each ordering key is a lane, as is each event without one.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
@@ -231,75 +321,14 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// Tells the sink that the oldest unconfirmed event was read at most `age` ago. The events of
-    /// that period would be sent again if the session ended now, so the Kafka sink must not
-    /// [retire](crate::sink::kafka) their topics yet.
-    fn set_unconfirmed_age(&mut self, _age: Duration) {}
-
-    /// Returns the topics whose partition count has changed recently, so that keys have moved.
-    fn recently_repartitioned_topics(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Returns the topics that were recently recreated or truncated, and so have lost records.
-    fn recreated_topics(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Tells the sink that a session begins, before any of its events is enqueued.
-    fn begin_session(&mut self) {}
-
-    /// Passes the latest record of each Kafka partition, of all sinks, so that the sink can notice
-    /// a topic that no longer has it. They must have been acknowledged before the session began.
-    fn expect_records(&mut self, _records: &[ReceiptedRecord]) {}
-
-    /// The Kafka cluster that acknowledges the deliveries, for their receipts.
-    fn cluster(&self) -> Option<&ClusterIdentity> {
-        None
-    }
-
     /// Switches to the pending assignment of events to lanes. Call it only just before all
     /// unconfirmed events are enqueued again from the beginning. Otherwise, an event could
     /// arrive after later ones of its key.
     fn adopt_new_lanes(&mut self) {}
 
-    fn lane_limit(&self) -> LaneLimit;
-
-    /// Returns the sink's limit on events in flight, if it has one, which the relay divides among
-    /// the destinations. Such a sink must have `LaneLimit::Fixed(1)`.
-    fn concurrency(&self) -> Option<usize> {
-        None
-    }
-
-    /// Returns the most events in one request, for a sink with a [`SinkClient::concurrency`]. The
-    /// relay enqueues up to this many events of one destination and then calls
-    /// [`SinkClient::end_batch`]. The sink does not mix them with other events, and reports
-    /// their outcomes with [`SinkUpdate::of_request`].
-    fn batch_size(&self) -> usize {
-        1
-    }
-
-    /// Whether the receiver may discard an event that it has already received.
-    fn deduplicates(&self) -> bool {
-        false
-    }
-
-    /// Tells the sink what to include in its deduplication IDs. The relay calls this at the start
-    /// of each session, before it enqueues an event.
-    fn set_deduplication_scope(&mut self, _: &DeduplicationScope) {}
-
-    /// Describes the quota that the broker is enforcing, if any.
-    fn throttling(&self) -> Option<String> {
-        None
-    }
-
-    /// Takes the deliveries of [stalled](SinkUpdate::Stalled) lanes back from the broker's client
-    /// once they have timed out, so that they can be parked. It is for when the relay cannot
-    /// afford to wait, for example because these deliveries fill its window.
-    fn withdraw_stalled(&mut self) {}
-
     /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there
-    /// is no room now, in which case a [`SinkUpdate::Room`] or [`SinkUpdate::Reset`] follows.
+    /// is no room now, in which case a [`SinkUpdate::Room`] or [`SinkUpdate::Reset`] follows. A
+    /// sink that ever resets must ask [`Mailbox::admit`] first.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool;
 
     /// Signals that the relay has no more events to enqueue for now, so that the sink can send
@@ -310,27 +339,12 @@ pub trait SinkClient: Debug + Send + Sync {
     /// events to retry.
     fn cancel_backoff(&mut self) {}
 
-    /// Withdraws all deliveries from the client, so that they can be parked or skipped. A
-    /// [`SinkUpdate::Reset`] follows once the client will transmit none of them again; the broker
-    /// can still store what was transmitted before.
+    /// Takes deliveries back from the client, without blocking. If that gives up any, a
+    /// [`SinkUpdate::Reset`] follows once the client will transmit none of them again.
     ///
-    /// The relay calls this only if the whole sink is unreachable or blocked. The sink then accepts
-    /// nothing until the broker answers again, when it reports [`SinkUpdate::Room`]. A sink that
-    /// holds no deliveries does nothing.
-    fn withdraw_all(&mut self) {}
-
-    /// Gives up all deliveries, and closes the connections that still carry any, because another
-    /// instance may send newer events of the same keys from now on. Unlike
-    /// [`SinkClient::withdraw_all`], this does not wait for the broker, and also applies to one
-    /// that works. A [`SinkUpdate::Reset`] follows.
-    ///
-    /// The relay calls this repeatedly and after every session, so a sink that has nothing left to
-    /// transmit must keep its connections.
-    fn abort_in_flight(&mut self) {}
-
-    fn test_start_details(&self) -> TestStartDetails {
-        TestStartDetails::default()
-    }
+    /// The relay repeats this call freely. [`Mailbox::begin_recall`] filters the repetitions, and
+    /// [`Mailbox::end_recall`] lets a relay that waits for the recall release its stream.
+    fn recall(&mut self, reason: Recall);
 
     /// Keeps sending the enqueued events for at most `grace`, and closes the sink. The broker may
     /// or may not have the events that it has not acknowledged by then.

@@ -37,7 +37,8 @@
 //! - An unsent event is *recalled* from its sink if its key or destination is blocked, and
 //!   *evicted* if its sink is unreachable or paused, or its circuit breaker is open. To *withdraw*
 //!   events is to make the sink's client give up those in flight. To *abort* them also closes the
-//!   connections that carry them, which happens when the ownership of the stream ends.
+//!   connections that carry them, which happens when the ownership of the stream ends. Both are a
+//!   [`Recall`](crate::sink::Recall) to the sink.
 //! - In a *total outage*, no destination accepts events. If the window fills, a *lookahead* reads
 //!   on without keeping the events, and sends a few as *lookahead probes* to find a destination
 //!   that works.
@@ -128,6 +129,7 @@ use crate::config::OnHalt;
 use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
+use crate::sink::SessionNews;
 
 /// The interval at which the driver must send [`Input::Tick`].
 pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -205,7 +207,7 @@ impl<'a> Core<'a> {
             }
             Input::Store(StoreAnswer::ReceiptsWritten) => self.cx.receipts.on_written(),
             Input::Store(StoreAnswer::LatestRecords(records)) => {
-                self.cx.pipeline.dispatch.expect_records(&records);
+                self.cx.pipeline.dispatch.inform(SessionNews::LatestRecords(&records));
             }
             // The store's writes up to `position` are durable, so the events that they parked can
             // be confirmed. This answer can arrive after the session has ended, so
@@ -256,6 +258,11 @@ impl<'a> Core<'a> {
     /// may take over. `None` sets no limit.
     pub fn set_owned_until(&mut self, deadline: Option<Now>) {
         self.cx.owned_until = deadline;
+    }
+
+    /// Returns the sinks, so that the driver can recall their events after the session has ended.
+    pub fn dispatch(&mut self) -> &mut Dispatch {
+        &mut self.cx.pipeline.dispatch
     }
 
     /// Pauses the listed sinks and resumes all others, from the next step on. The driver must also
@@ -403,7 +410,7 @@ impl<'a> Core<'a> {
         effects.status = Some(self.status().snapshot());
         self.cx.pipeline.dispatch.update_traffic_statistics(self.cx.now.instant);
         let unconfirmed_age = self.unconfirmed_age.upper_bound(self.cx.now.instant);
-        self.cx.pipeline.dispatch.set_unconfirmed_age(unconfirmed_age);
+        self.cx.pipeline.dispatch.inform(SessionNews::UnconfirmedAge(unconfirmed_age));
 
         // When a topic gains partitions, keys move to other lanes. To keep their order, the new
         // lanes are used only after the session has drained, which `has_new_lanes` triggers
@@ -536,16 +543,15 @@ impl<'a> Core<'a> {
     /// transmit its events whenever its broker answers again, behind the newer events of the
     /// instance that has taken over.
     fn abort_unowned_deliveries(&mut self, effects: &Effects) {
-        if sabotage::active(Fault::KeepEventsInClient) {
-            return;
-        }
         let Context { now, owned_until, pipeline, shutdown, .. } = &mut self.cx;
         let has_expired = owned_until.is_some_and(|at| now.has_reached(at + EXPIRY_GRACE));
-        let is_over = has_expired || effects.end.is_some();
+        // A session that reopens keeps the stream, unless its driver finds otherwise.
+        let has_ended = !matches!(effects.end, None | Some(SessionEnd::Reopen));
+        let is_over = has_expired || has_ended;
         for dispatcher in pipeline.dispatch.sinks_mut() {
             // The grace period after a lost source is of no use to a sink that is down.
             if is_over || (!shutdown.is_connected() && dispatcher.is_down()) {
-                dispatcher.sink.abort_in_flight();
+                dispatcher.recall_for_lost_stream();
             }
         }
     }

@@ -2,7 +2,9 @@
 //! effects.
 //!
 //! The supervisor creates a [`Driver`] for each stream that it opens. Every delivery decision is
-//! left to the core.
+//! left to the core. `handover` empties the sinks' clients before another instance gets the stream.
+
+pub(super) mod handover;
 
 use std::iter;
 use std::time::Duration;
@@ -12,6 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tracing::{info, warn};
 
+use self::handover::{REOPEN_PATIENCE, recall_and_wait, recall_if_slow};
 use super::backend::{SettledProgress, Stream};
 use super::control::{ParkedAnswer, RequestReceiver};
 use super::core::{Core, Effects, Input, Now, Pipeline, SessionEnd, TICK_INTERVAL};
@@ -140,6 +143,7 @@ impl<'a, S: Source> Driver<'a, S> {
                 return SessionOutcome::SourceLost { source: self.source, failure, settled };
             }
             SessionEnd::Exit(failure) => {
+                recall_and_wait(self.core.dispatch()).await;
                 drop(self.batches);
                 self.source.abort().await;
                 return SessionOutcome::Exit(failure);
@@ -318,12 +322,25 @@ impl<'a, S: Source> Driver<'a, S> {
         // for the next session.
         let is_idle = self.core.is_idle();
 
+        // Only a session that reopens still has events in the sinks' clients. It must not keep them
+        // while the database hangs, because a standby may take over meanwhile.
+        let patience_ends = Instant::now() + REOPEN_PATIENCE;
+        let deadline =
+            self.source.owned_until().map_or(patience_ends, |it| it.instant.min(patience_ends));
+
         // `Source::close` only prepares the stop, and `Source::finish` below disconnects. `close`
         // returns the last position that the source will still send. If there is none, the
         // default of zero leaves no position to wait for.
-        let final_position = self.source.close().await.unwrap_or_default();
+        let recall = || self.core.dispatch().recall_for_lost_stream();
+        let closing = Box::pin(self.source.close());
+        let final_position = recall_if_slow(closing, deadline, recall).await.unwrap_or_default();
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);
+
+        // After a stop, a reload or making way, other clients continue the stream.
+        if !reopens || self.channels.stop.request().is_some() {
+            recall_and_wait(self.core.dispatch()).await;
+        }
 
         // If this process opens the next session, keep a standby from taking over in between. The
         // standby might have another configuration, and it would not know which events of a
@@ -334,13 +351,16 @@ impl<'a, S: Source> Driver<'a, S> {
             None => reopens,
         };
         if keeps_stream {
-            self.source.keep_for_next_session().await;
+            let recall = || self.core.dispatch().recall_for_lost_stream();
+            recall_if_slow(Box::pin(self.source.keep_for_next_session()), deadline, recall).await;
             // If the process exits before that session begins, it may then release the lease.
             self.channels.instances.set_kept_lease(true);
         }
 
         let confirmed = self.effects.confirm;
-        match self.source.finish().await {
+        let recall = || self.core.dispatch().recall_for_lost_stream();
+        let finished = recall_if_slow(Box::pin(self.source.finish()), deadline, recall).await;
+        match finished {
             Ok(()) if reopens => {
                 info!(%confirmed, redeliveries, "starting a new session");
             }

@@ -31,6 +31,7 @@ mod check;
 pub mod fuzz;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -108,6 +109,10 @@ impl Connector for AmazonConnector {
 
     fn concurrency(&self) -> usize {
         self.config.concurrency
+    }
+
+    fn request_timeout(&self) -> Duration {
+        self.config.timeout
     }
 
     async fn connect(&self) -> Result<AmazonConnection, Failure> {

@@ -144,7 +144,6 @@ use tokio::time::Instant;
 use self::driver::ActivePool;
 use self::failures::FailedDelivery;
 pub use self::identity::ClusterIdentity;
-use self::pool::Command;
 use self::producer::Producer;
 pub use self::retention::ORIGINAL_TIMESTAMP_HEADER;
 use self::retention::RecordTime;
@@ -153,7 +152,10 @@ use self::size::SizeVerdict;
 pub use self::start::KafkaStartOptions;
 use self::submission::RecordToSend;
 use self::topic::{Topic, TopicState, Topics};
-use super::{DeliveryId, Lane, LaneLimit, Outcome, ReceiptedRecord, SinkClient, SinkUpdate};
+use super::{
+    Capabilities, DeliveryId, Lane, LaneLimit, Outcome, Recall, SessionNews, SinkClient,
+    SinkDiagnostics, SinkUpdate,
+};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
@@ -173,10 +175,6 @@ pub struct KafkaSink {
     /// A snapshot of the shared topic table. It is refreshed when an event names a new topic.
     topics: Arc<Topics>,
     driver: Thread,
-    /// The mailbox's sequence number for the updates of the last *local* rejection, in which the
-    /// sink rejected an event without sending it to a broker. The relay knows of that rejection
-    /// once it has taken this many updates.
-    rejection_update: u64,
     /// Completes when the driver's thread ends, with an error if it panicked.
     driver_exit: oneshot::Receiver<()>,
 }
@@ -228,21 +226,19 @@ impl KafkaSink {
 
     /// Rejects an event without sending it. No other event is accepted until the relay has taken
     /// the update.
-    fn reject(&mut self, id: DeliveryId, failure: Failure) {
+    fn reject(&self, id: DeliveryId, failure: Failure) {
         // If this event is a suspect, it now has its outcome, so isolation must no longer wait for
         // it.
         self.shared.suspects.lock().remove(&id);
-        // `enqueue` declines all events until the relay has taken these updates, so `Room` tells
-        // the relay to offer them again.
-        let updates = [SinkUpdate::Outcome(id, Outcome::Rejected(failure)), SinkUpdate::Room];
-        let rejection_update = &mut self.rejection_update;
-        self.shared.mailbox.put_all_numbered(updates, |number| *rejection_update = number);
+        // The relay's next event may have the same key, and would overtake this one.
+        let rejection = SinkUpdate::Outcome(id, Outcome::Rejected(failure));
+        self.shared.mailbox.put_barrier([rejection, SinkUpdate::Room]);
     }
 
     /// Tells the driver to stop. Events in flight may be acknowledged until `deadline`. Only the
     /// first call has an effect.
     fn request_stop(&self, deadline: Instant) {
-        self.active.lock().pool.submit(Command::Stop(deadline));
+        self.active.lock().pool.request_stop(deadline);
         self.driver.unpark();
     }
 
@@ -273,6 +269,22 @@ impl KafkaSink {
         must_wait
     }
 
+    /// Describes the quota by which the brokers throttle the sink, if they do. Azure Event Hubs has
+    /// different quotas, and so gets its own description.
+    fn throttling(&self) -> Option<String> {
+        let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
+        let is_event_hubs = properties::is_event_hubs(&self.shared.error_context.brokers);
+        let times = self.shared.throttle_times.lock();
+        times.describe(is_throttled, is_event_hubs, Instant::now()).map(str::to_owned)
+    }
+
+    fn recently_repartitioned_topics(&self) -> Vec<String> {
+        let is_recent = |changed: Instant| changed.elapsed() < PARTITION_CHANGE_REPORT_TIME;
+        let topics = self.topics.list.iter();
+        let changed = topics.filter(|topic| topic.lock().count_changed_at.is_some_and(is_recent));
+        changed.map(|topic| topic.name.to_string()).collect()
+    }
+
     /// Returns the event's topic. A new topic is added to the table, and the driver is woken to
     /// look it up.
     fn topic(&mut self, event: &RoutedEvent) -> Arc<Topic> {
@@ -291,8 +303,17 @@ impl KafkaSink {
 }
 
 impl SinkClient for KafkaSink {
-    fn lane_limit(&self) -> LaneLimit {
-        LaneLimit::SlowStart
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::streaming(LaneLimit::SlowStart)
+    }
+
+    fn status(&self) -> SinkDiagnostics {
+        SinkDiagnostics {
+            throttling: self.throttling(),
+            repartitioned_topics: self.recently_repartitioned_topics(),
+            recreated_topics: loss_checker::recent_losses(&self.shared.name),
+            ..SinkDiagnostics::default()
+        }
     }
 
     /// Returns the lane of the event's partition or the topic's waiting lane, and whether that lane
@@ -312,34 +333,23 @@ impl SinkClient for KafkaSink {
         (partition::lane(topic.index, partition), is_open)
     }
 
-    fn set_unconfirmed_age(&mut self, age: Duration) {
-        *self.shared.unconfirmed_age.lock() = age;
-    }
-
     fn has_new_lanes(&self) -> bool {
         self.topics.list.iter().any(|topic| topic.lock().pending_count.is_some())
     }
 
-    fn recently_repartitioned_topics(&self) -> Vec<String> {
-        let is_recent = |changed: Instant| changed.elapsed() < PARTITION_CHANGE_REPORT_TIME;
-        let topics = self.topics.list.iter();
-        let changed = topics.filter(|topic| topic.lock().count_changed_at.is_some_and(is_recent));
-        changed.map(|topic| topic.name.to_string()).collect()
-    }
-
-    fn recreated_topics(&self) -> Vec<String> {
-        loss_checker::recent_losses(&self.shared.name)
-    }
-
-    fn begin_session(&mut self) {
-        for topic in &self.shared.topics().list {
-            topic.lock().begin_session();
+    fn inform(&mut self, news: SessionNews<'_>) {
+        match news {
+            SessionNews::Began(_) => {
+                for topic in &self.shared.topics().list {
+                    topic.lock().begin_session();
+                }
+            }
+            SessionNews::LatestRecords(records) => {
+                let own = records.iter().filter(|record| record.sink == self.shared.name);
+                *self.shared.receipted_records.lock() = own.cloned().collect();
+            }
+            SessionNews::UnconfirmedAge(age) => *self.shared.unconfirmed_age.lock() = age,
         }
-    }
-
-    fn expect_records(&mut self, records: &[ReceiptedRecord]) {
-        let own = records.iter().filter(|record| record.sink == self.shared.name);
-        *self.shared.receipted_records.lock() = own.cloned().collect();
     }
 
     /// Returns `None` until the brokers have reported the cluster's identity.
@@ -356,9 +366,8 @@ impl SinkClient for KafkaSink {
     /// Gives one event to a producer, which copies it. An event that the broker would certainly
     /// reject is rejected locally, even if earlier events of its lane are still in flight.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        // The relay does not know yet of the last local rejection. This event may have the same key
-        // as the rejected one, and would then overtake it.
-        if self.shared.mailbox.updates_taken() < self.rejection_update {
+        // Not even a rejection may be reported ahead of what the relay has yet to take.
+        if !self.shared.mailbox.admit() {
             return false;
         }
         let (topic_index, partition) = partition::topic_and_partition(lane);
@@ -386,10 +395,8 @@ impl SinkClient for KafkaSink {
             return false;
         }
 
-        // The pool declines events while it is closed, for example because librdkafka's queue is
-        // full.
-        let updates_taken = self.shared.mailbox.updates_taken();
-        let Some(producer_index) = pool.admit(lane, leader, updates_taken) else { return false };
+        // The pool asks the mailbox again, because it may have closed before the lock was taken.
+        let Some(producer_index) = pool.admit(lane, leader) else { return false };
 
         let record =
             RecordToSend { id, lane, topic: &topic.name, producer_index, event, time, size };
@@ -405,7 +412,8 @@ impl SinkClient for KafkaSink {
                 true
             }
             Err(Code::QueueFull) => {
-                pool.on_queue_full();
+                // The driver reopens the mailbox, and reports room.
+                self.shared.mailbox.close();
                 false
             }
             // The event exceeds librdkafka's own size limit, so it was not queued.
@@ -448,29 +456,14 @@ impl SinkClient for KafkaSink {
         self.driver.unpark();
     }
 
-    /// Describes the quota by which the brokers throttle the sink, if they do. Azure Event Hubs has
-    /// different quotas, and so gets its own description.
-    fn throttling(&self) -> Option<String> {
-        let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
-        let is_event_hubs = properties::is_event_hubs(&self.shared.error_context.brokers);
-        let times = self.shared.throttle_times.lock();
-        times.describe(is_throttled, is_event_hubs, Instant::now()).map(str::to_owned)
-    }
-
-    fn withdraw_stalled(&mut self) {
-        self.active.lock().pool.submit(Command::WithdrawStalled);
-    }
-
-    fn withdraw_all(&mut self) {
-        let must_wake_driver = self.active.lock().pool.submit(Command::Withdraw);
-        if must_wake_driver {
+    fn recall(&mut self, reason: Recall) {
+        // The lock keeps the pool from deciding on a recall while it changes.
+        let mut active = self.active.lock();
+        if reason == Recall::Stalled {
+            active.pool.request_early_timeout();
+        } else if self.shared.mailbox.begin_recall(reason) {
             self.driver.unpark();
         }
-    }
-
-    fn abort_in_flight(&mut self) {
-        self.active.lock().pool.request_abort();
-        self.driver.unpark();
     }
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {

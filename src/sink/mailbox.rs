@@ -4,11 +4,15 @@
 //! The relay is woken once, however many updates accumulate before it takes them. At full speed,
 //! one wake-up covers hundreds of deliveries.
 //!
-//! Some updates change what the relay may send. For example, after a sink has rejected an event,
-//! the relay keeps offering the later events of that key until it takes the update, and the sink
-//! must decline them. Likewise, a relay that has not taken a reset yet would send new events ahead
-//! of those that it must send again. Updates therefore have sequence numbers, starting at 1, which
-//! a sink can compare with [`Mailbox::updates_taken`].
+//! The mailbox also decides [whether the sink may accept an event](Mailbox::admit). It may not:
+//!
+//! - while it is [closed](Mailbox::close), for example because it has no connection;
+//! - until the relay has taken the last [barrier](Mailbox::put_barrier), such as the reset with
+//!   which the sink reopens. The relay would otherwise send new events ahead of those that it must
+//!   send again;
+//! - while a [recall](Mailbox::begin_recall) is in progress.
+//!
+//! A sink must admit an event and take it under one lock of its own, and close under that lock too.
 
 use std::mem;
 use std::sync::Arc;
@@ -17,7 +21,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{DeliveryId, Outcome, SinkUpdate};
+use super::{DeliveryId, Outcome, Recall, SinkUpdate};
+
+/// The barrier of a closed mailbox, which the relay never reaches.
+const CLOSED: u64 = u64::MAX;
 
 /// A queue of updates from one sink to the relay. Clones are cheap, and share the queue.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +40,17 @@ struct Contents {
     /// Wakes the relay when the queue stops being empty.
     notify: Arc<Notify>,
     is_connected: AtomicBool,
+    /// The sequence number of the last update that the relay must take before it may send.
+    barrier: AtomicU64,
+    recalls: Mutex<Recalls>,
+}
+
+#[derive(Debug, Default)]
+struct Recalls {
+    /// The strongest recall since the sink last admitted an event.
+    last: Option<Recall>,
+    /// That recall, until it ends.
+    pending: Option<Recall>,
 }
 
 impl Mailbox {
@@ -56,8 +74,8 @@ impl Mailbox {
     }
 
     /// Appends the updates like [`Mailbox::put_all`], and calls `on_numbered` with the last one's
-    /// sequence number before the relay can take any of them. The relay has taken them all once
-    /// [`Mailbox::updates_taken`] reaches that number.
+    /// sequence number, which counts from 1, before the relay can take any of them. The relay has
+    /// taken them all once [`Mailbox::updates_taken`] reaches that number.
     pub fn put_all_numbered(
         &self,
         updates: impl IntoIterator<Item = SinkUpdate>,
@@ -73,6 +91,67 @@ impl Mailbox {
         // The relay always takes all updates, so only the first one needs to wake it.
         if must_wake_relay {
             self.contents.notify.notify_one();
+        }
+    }
+
+    /// Returns whether the sink may accept an event now. If not, it must decline the event.
+    pub fn admit(&self) -> bool {
+        let mut recalls = self.contents.recalls.lock();
+        let barrier = self.contents.barrier.load(Ordering::Acquire);
+        let admits = recalls.pending.is_none() && self.updates_taken() >= barrier;
+        if admits {
+            recalls.last = None;
+        }
+        admits
+    }
+
+    /// Appends updates that the relay must take before another event is admitted. They must include
+    /// a [`SinkUpdate::Room`] or [`SinkUpdate::Reset`], which makes it offer its events again.
+    pub fn put_barrier(&self, updates: impl IntoIterator<Item = SinkUpdate>) {
+        // Taking the maximum leaves a closed mailbox closed.
+        let barrier = &self.contents.barrier;
+        self.put_all_numbered(updates, |number| _ = barrier.fetch_max(number, Ordering::AcqRel));
+    }
+
+    /// Admits no event until [`Mailbox::open`]. A new mailbox is open.
+    pub fn close(&self) {
+        self.contents.barrier.store(CLOSED, Ordering::Release);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.contents.barrier.load(Ordering::Acquire) == CLOSED
+    }
+
+    /// Admits events again, with `updates` as a [barrier](Mailbox::put_barrier).
+    pub fn open(&self, updates: impl IntoIterator<Item = SinkUpdate>) {
+        self.put_all_numbered(updates, |n| self.contents.barrier.store(n, Ordering::Release));
+    }
+
+    /// Begins a recall, and returns whether the sink must act on it and then call
+    /// [`Mailbox::end_recall`]. It need not if an earlier recall has asked for as much, and no
+    /// event was admitted since. [`Recall::Stalled`] is never tracked, because it promises
+    /// nothing.
+    pub fn begin_recall(&self, reason: Recall) -> bool {
+        let mut recalls = self.contents.recalls.lock();
+        let is_new = reason > recalls.last.unwrap_or(Recall::Stalled);
+        if is_new {
+            *recalls = Recalls { last: Some(reason), pending: Some(reason) };
+        }
+        is_new
+    }
+
+    /// Returns the recall that has begun and not ended, if there is one.
+    pub fn pending_recall(&self) -> Option<Recall> {
+        self.contents.recalls.lock().pending
+    }
+
+    /// Ends the pending recall, if any, because the client will transmit no recalled event again. A
+    /// sink that has given up deliveries must close first, so that their reset precedes new events.
+    pub fn end_recall(&self) {
+        let was_recalling = self.contents.recalls.lock().pending.take().is_some();
+        // An event may have been declined meanwhile. A closed sink reports room when it opens.
+        if was_recalling && !self.is_closed() {
+            self.put(SinkUpdate::Room);
         }
     }
 
@@ -153,6 +232,38 @@ mod tests {
         assert!(mailbox.updates_taken() < number);
         mailbox.take(&mut Vec::new());
         assert_eq!(mailbox.updates_taken(), number);
+    }
+
+    #[test]
+    fn a_reopened_sink_admits_nothing_until_the_relay_has_taken_its_updates() {
+        let mailbox = Mailbox::default();
+        assert!(mailbox.admit());
+        mailbox.close();
+        // A barrier does not open a closed sink.
+        mailbox.put_barrier([SinkUpdate::Room]);
+        mailbox.take(&mut Vec::new());
+        assert!(!mailbox.admit());
+
+        mailbox.open([SinkUpdate::Room]);
+        assert!(!mailbox.admit());
+        mailbox.take(&mut Vec::new());
+        assert!(mailbox.admit());
+    }
+
+    #[test]
+    fn a_recall_is_repeated_only_for_a_stronger_reason_or_a_new_event() {
+        let mailbox = Mailbox::default();
+        assert!(!mailbox.begin_recall(Recall::Stalled));
+        for reason in [Recall::Outage, Recall::LostStream] {
+            assert!(mailbox.begin_recall(reason));
+            assert_eq!(mailbox.pending_recall(), Some(reason));
+            assert!(!mailbox.admit());
+            mailbox.end_recall();
+            assert!(!mailbox.begin_recall(reason));
+            assert_eq!(mailbox.pending_recall(), None);
+        }
+        assert!(mailbox.admit());
+        assert!(mailbox.begin_recall(Recall::Outage));
     }
 
     #[tokio::test]

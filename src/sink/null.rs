@@ -6,7 +6,9 @@
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::{io, mem, thread};
 
-use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, SinkClient, SinkUpdate};
+use super::{
+    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient, SinkUpdate,
+};
 use crate::routing::RoutedEvent;
 
 /// How many deliveries are acknowledged at once, about what a Kafka batch of small events holds.
@@ -53,9 +55,12 @@ impl SinkClient for NullSink {
     }
 
     /// The order of discarded events does not matter, so there is no limit.
-    fn lane_limit(&self) -> LaneLimit {
-        LaneLimit::Unlimited
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::streaming(LaneLimit::Unlimited)
     }
+
+    /// Does nothing. A discarded event cannot arrive late.
+    fn recall(&mut self, _: Recall) {}
 
     fn enqueue(&mut self, id: DeliveryId, _: Lane, _: &RoutedEvent) -> bool {
         self.push(id)

@@ -79,8 +79,8 @@ use self::protocol::{BrokerEvent, Command};
 use self::state::{MAX_MESSAGES_IN_FLIGHT, PublishSettings, PublishState};
 pub use self::topology_fixes::TopologyFixes;
 use super::{
-    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, SinkClient, SinkUpdate,
-    TestStartDetails,
+    BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient,
+    SinkDiagnostics, SinkUpdate, TestStartDetails,
 };
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Failure, FailureClass};
@@ -198,7 +198,7 @@ impl RabbitMqSink {
 
         let destinations = Destinations::new(name, config.create.clone());
         let now = Instant::now();
-        let mut state = PublishState::new(settings, limits, destinations, now);
+        let mut state = PublishState::new(settings, limits, destinations, mailbox.clone(), now);
         let link = match link {
             Ok(link) => Some(link),
             Err(failure) => {
@@ -224,26 +224,23 @@ impl RabbitMqSink {
 }
 
 impl SinkClient for RabbitMqSink {
-    fn lane_limit(&self) -> LaneLimit {
-        LaneLimit::Fixed(self.max_unsettled_per_key)
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::streaming(LaneLimit::Fixed(self.max_unsettled_per_key))
     }
 
-    fn test_start_details(&self) -> TestStartDetails {
-        TestStartDetails {
+    fn status(&self) -> SinkDiagnostics {
+        let test_start = TestStartDetails {
             missing: self.missing.clone(),
             max_body_bytes: Some(self.handle.state.lock().limits().max_body_bytes),
             ..TestStartDetails::default()
-        }
+        };
+        SinkDiagnostics { test_start, ..SinkDiagnostics::default() }
     }
 
     /// Accepts one event without waiting, or returns false if there is no room. An event that can
     /// never be a valid AMQP message is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        // The event is declined if too many messages are in flight, or if the relay has not taken
-        // the last reset update from the mailbox yet.
-        let pending_messages = self.pending_batch.len();
-        let updates_taken = self.handle.mailbox.updates_taken();
-        let Some(limits) = self.handle.state.lock().admit(pending_messages, updates_taken) else {
+        let Some(limits) = self.handle.state.lock().admit(self.pending_batch.len()) else {
             return false;
         };
 
@@ -271,10 +268,7 @@ impl SinkClient for RabbitMqSink {
     fn end_batch(&mut self) {
         if !self.pending_batch.is_empty() {
             // `accept` empties the batch.
-            self.handle
-                .state
-                .lock()
-                .accept(&mut self.pending_batch, self.handle.mailbox.updates_taken());
+            self.handle.state.lock().accept(&mut self.pending_batch);
             self.handle.changed.notify_one();
         }
     }
@@ -283,15 +277,12 @@ impl SinkClient for RabbitMqSink {
         self.handle.submit(Command::RetryNow);
     }
 
-    /// After a withdrawal, the sink accepts no events until the broker has answered for those that
-    /// were already published, or a new connection is open.
-    fn withdraw_all(&mut self) {
-        self.pending_batch.clear();
-        self.handle.submit(Command::Withdraw);
-    }
-
-    fn abort_in_flight(&mut self) {
-        self.handle.submit(Command::Abort);
+    /// Ignores stalls, which the confirm timeout ends.
+    fn recall(&mut self, reason: Recall) {
+        if reason != Recall::Stalled {
+            self.end_batch();
+            self.handle.submit(Command::Recall(reason));
+        }
     }
 
     /// Waits up to `grace` for the confirms of the accepted events, and closes the connection.

@@ -31,8 +31,8 @@ use tokio::time::timeout;
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
 use super::{
-    BrokerWait, DeduplicationScope, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, SinkClient,
-    TestStartDetails,
+    BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SessionNews,
+    SinkClient, SinkDiagnostics, TestStartDetails,
 };
 use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
@@ -81,6 +81,9 @@ pub(super) trait Connector: Send + Sync + 'static {
 
     /// The most events in flight.
     fn concurrency(&self) -> usize;
+
+    /// How long [`Connection::send`] waits for a reply.
+    fn request_timeout(&self) -> Duration;
 
     fn connect(&self) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
 }
@@ -187,6 +190,7 @@ pub(super) fn invalid_header(name: &str) -> Failure {
 pub(super) struct RequestSink {
     inbox: Arc<RequestInbox>,
     driver: JoinHandle<()>,
+    request_timeout: Duration,
     /// The result of [`Connection::inspect`], or the default if that was not called.
     details: TestStartDetails,
 }
@@ -211,6 +215,7 @@ impl RequestSink {
             connector.concurrency(),
             C::MAX_BATCH_EVENTS,
         ));
+        let request_timeout = connector.request_timeout();
         let driver = RequestDriver {
             connector,
             inbox: Arc::clone(&inbox),
@@ -219,54 +224,51 @@ impl RequestSink {
             metrics: context.metrics.clone(),
             throttled: Default::default(),
         };
-        Ok(Self { inbox, driver: tokio::spawn(driver.run(connection)), details })
+        Ok(Self { inbox, driver: tokio::spawn(driver.run(connection)), request_timeout, details })
     }
 }
 
-// `withdraw_all` keeps its empty default, because this sink hands all events back automatically
-// when it loses its connection.
 impl SinkClient for RequestSink {
-    fn lane_limit(&self) -> LaneLimit {
-        LaneLimit::Fixed(1)
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            lane_limit: LaneLimit::Fixed(1),
+            concurrency: Some(self.inbox.capacity),
+            batch_size: self.inbox.batch_size,
+            request_timeout: self.request_timeout,
+            // Every event has a deduplication ID.
+            deduplicates: true,
+        }
     }
 
-    /// Returns the limit on events in flight, which is also the capacity of the inbox.
-    fn concurrency(&self) -> Option<usize> {
-        Some(self.inbox.capacity)
-    }
-
-    fn batch_size(&self) -> usize {
-        self.inbox.batch_size
-    }
-
-    /// Declares that the receiver may discard a repeated event, because of its deduplication ID.
-    fn deduplicates(&self) -> bool {
-        true
+    fn status(&self) -> SinkDiagnostics {
+        SinkDiagnostics { test_start: self.details.clone(), ..SinkDiagnostics::default() }
     }
 
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         self.inbox.push(id, event)
     }
 
-    fn set_deduplication_scope(&mut self, scope: &DeduplicationScope) {
-        self.inbox.deduplication_scope.lock().clone_from(scope);
+    fn inform(&mut self, news: SessionNews<'_>) {
+        if let SessionNews::Began(scope) = news {
+            self.inbox.deduplication_scope.lock().clone_from(scope);
+        }
     }
 
     fn end_batch(&mut self) {
         self.inbox.flush();
     }
 
-    fn abort_in_flight(&mut self) {
-        self.inbox.request_abort();
+    /// Acts only on a lost stream. Every request times out, and the driver hands all events back by
+    /// itself when it loses its connection.
+    fn recall(&mut self, reason: Recall) {
+        if reason == Recall::LostStream {
+            self.inbox.recall();
+        }
     }
 
     /// Makes a driver that waits to reconnect try at once.
     fn cancel_backoff(&mut self) {
         self.inbox.retry_requested.notify_waiters();
-    }
-
-    fn test_start_details(&self) -> TestStartDetails {
-        self.details.clone()
     }
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {

@@ -210,7 +210,7 @@ async fn test_with_mailboxes<'a>(
         let mailbox = Mailbox::default();
         let outcome = match start(config, index, &mailbox, metrics, StartMode::Test).await {
             Ok(sink) => {
-                let details = sink.test_start_details();
+                let details = sink.status().test_start;
                 sink.stop(TEST_STOP_TIMEOUT).await;
                 let names = literal_destinations(config, index);
                 Ok(FixedDestinations { kind: settings.destination_word(), names, details })

@@ -22,7 +22,9 @@ use tokio::sync::oneshot;
 
 pub use self::line::JsonLine;
 use self::summary::summary_line;
-use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, SinkClient, SinkUpdate};
+use super::{
+    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient, SinkUpdate,
+};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::terminal::terminal_size;
 use crate::routing::RoutedEvent;
@@ -94,9 +96,13 @@ impl SinkClient for StdoutSink {
     }
 
     /// Allows any number of events in flight, because the writer keeps their order.
-    fn lane_limit(&self) -> LaneLimit {
-        LaneLimit::Unlimited
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::streaming(LaneLimit::Unlimited)
     }
+
+    /// Does nothing. Accepted lines cannot be taken back from the writer, which may be blocked in
+    /// the middle of one.
+    fn recall(&mut self, _: Recall) {}
 
     /// Accepts one event, unless too much output is waiting for the writer thread.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {

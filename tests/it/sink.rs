@@ -9,6 +9,7 @@
 //! | `mixed` | Tests one relay with both a Kafka sink and a RabbitMQ sink |
 //! | `auto_creation` | Tests the creation of missing topics, exchanges and queues |
 //! | `subscribers` | Tests RabbitMQ queues that are deleted, unbound or full, beside healthy ones |
+//! | `abandoned_requests` | Tests a webhook's request that is unanswered when its session ends |
 //! | `amazon_emulated` | Tests SQS and SNS on emulators |
 //! | `amazon_scripted` | Tests SQS and SNS against scripted responses |
 //! | `conformance` | Tests the guarantees that every sink must keep |
@@ -49,6 +50,7 @@ pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
 pub(crate) mod auto_creation;
 pub(crate) mod subscribers;
+mod abandoned_requests;
 mod amazon_emulated;
 mod amazon_scripted;
 mod conformance;

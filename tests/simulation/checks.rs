@@ -206,6 +206,10 @@ impl World<'_> {
                     facts.may_repeat = true;
                 }
             }
+            Observation::Overlapped(id) => {
+                let detail = format!("event {id} can overtake an unanswered request of its key");
+                return Err(Violation { check: Check::Order, detail });
+            }
             Observation::RejectedAsPoison(message) => {
                 self.trace(("rejected", message.event));
                 let has_limit = self.has_setting(Setting::AttemptLimit);

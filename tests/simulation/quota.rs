@@ -18,7 +18,7 @@ use pgoutbox::internals::relay::{
 };
 use pgoutbox::internals::routing::RoutedEvent;
 use pgoutbox::internals::sink::{
-    DeliveryId, Lane, LaneLimit, Mailbox, Outcome, SinkClient, SinkUpdate,
+    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient, SinkUpdate,
 };
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
@@ -251,17 +251,16 @@ struct QueueClient {
 }
 
 impl SinkClient for QueueClient {
-    fn lane_limit(&self) -> LaneLimit {
-        LaneLimit::Fixed(1)
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            concurrency: Some(MAX_CALLS_IN_FLIGHT * BATCH_SIZE),
+            batch_size: BATCH_SIZE,
+            ..Capabilities::streaming(LaneLimit::Fixed(1))
+        }
     }
 
-    fn concurrency(&self) -> Option<usize> {
-        Some(MAX_CALLS_IN_FLIGHT * BATCH_SIZE)
-    }
-
-    fn batch_size(&self) -> usize {
-        BATCH_SIZE
-    }
+    /// Does nothing, because these tests have one session and no outage.
+    fn recall(&mut self, _: Recall) {}
 
     fn enqueue(&mut self, delivery: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         let event_id = String::from_utf8_lossy(&event.id).parse().unwrap();

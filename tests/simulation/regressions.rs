@@ -392,6 +392,21 @@ fn an_acknowledgement_after_a_reset_ends_the_wait_for_an_http_request_slot() {
 
 #[test]
 #[rustfmt::skip]
+fn a_new_session_does_not_overtake_a_request_that_has_not_timed_out() {
+    // The lost connection cancels the request, so its key waits for the timeout of 15 s.
+    replay(&[Webhook], &[
+        Insert(1, 2, Valid), Insert(1, 2, Valid), RunSource, ExpectInFlight(RabbitMq, 1), Disconnect,
+        RunSource, Updates, Wait(14_000), ExpectInFlight(RabbitMq, 0), Wait(1000), ExpectInFlight(RabbitMq, 1),
+    ]);
+    // A backfill reopens the session, which leaves the request in the client.
+    replay(&[Webhook], &[
+        Insert(1, 2, Valid), Insert(1, 2, Valid), RunSource, ExpectInFlight(RabbitMq, 1), ReadTable(2),
+        RunSource, Updates, ExpectInFlight(RabbitMq, 1),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
 fn a_restarted_resend_does_not_retry_a_rejected_event() {
     replay(&[ResendDuringBacklog, Refused("drop"), SmallWindow], &[
         Insert(2, 2, Valid), BrokerDown(RabbitMq), Insert(2, 1, Poison), Insert(2, 1, Valid),

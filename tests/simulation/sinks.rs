@@ -28,10 +28,11 @@
 //!
 //! The submodule `batches` adds a detailed model of Kafka's record batches and sequence numbers.
 //! `degraded` adds degraded destinations, and `requests` lets several messages share a request, as
-//! with SQS.
+//! with SQS. `open_requests` notices a request that can overtake an earlier one.
 
 mod batches;
 mod degraded;
+mod open_requests;
 mod requests;
 
 use std::sync::Arc;
@@ -43,11 +44,13 @@ use pgoutbox::internals::failure::{Failure, FailureClass};
 use pgoutbox::internals::outbox::Role;
 use pgoutbox::internals::routing::RoutedEvent;
 use pgoutbox::internals::sink::{
-    DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, SinkClient, SinkUpdate,
+    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Recall, SinkClient,
+    SinkUpdate,
 };
 
 use self::batches::Producer;
 pub use self::degraded::RESPONSE_TIMEOUT;
+use self::open_requests::OpenRequests;
 use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPIC_COUNT, Topic};
 use crate::coverage::Reached;
 use crate::fixtures::{TOPIC_NAMES, nth_wrapping, payload};
@@ -129,6 +132,8 @@ pub enum Observation {
     /// The relay will never learn whether the event with this ID was written, so it may send it
     /// again.
     Abandoned(usize),
+    /// The webhook got this event while it may still be handling an earlier request of the key.
+    Overlapped(usize),
     /// The simulation has reached a situation that its coverage statistics count.
     Reached(Reached),
 }
@@ -165,8 +170,7 @@ pub struct Client {
     /// How many updates the client has put into the mailbox, which is also the number of the last
     /// one.
     update_count: u64,
-    /// The client accepts no message until the core has taken the update with this number.
-    required_updates: u64,
+    pub open_requests: OpenRequests,
     /// The number of the update that announced Kafka's partitions, or `None` while they are
     /// unknown.
     metadata_update: Option<u64>,
@@ -205,7 +209,7 @@ impl SharedClient {
             conditions: Conditions::default(),
             in_flight: Vec::new(),
             update_count: 0,
-            required_updates: 0,
+            open_requests: OpenRequests::default(),
             metadata_update: None,
             partitions: conditions.partitions,
             is_topic_blocked: [false; TOPIC_COUNT],
@@ -253,32 +257,21 @@ impl SinkClient for SharedClient {
         client.partitions = client.conditions.partitions;
     }
 
-    fn lane_limit(&self) -> LaneLimit {
-        match self.0.lock().broker {
-            Broker::Kafka => LaneLimit::SlowStart,
-            Broker::RabbitMq => LaneLimit::Fixed(1),
-        }
-    }
-
-    /// Returns the webhook's limit on events in flight. Without batches, the core reaches this
-    /// limit before the client has to decline a message.
-    fn concurrency(&self) -> Option<usize> {
+    fn capabilities(&self) -> Capabilities {
         let client = self.0.lock();
-        client.is_webhook().then_some((MAX_MESSAGES_IN_FLIGHT - 1) * client.batch_size())
-    }
-
-    fn batch_size(&self) -> usize {
-        self.0.lock().batch_size()
-    }
-
-    fn deduplicates(&self) -> bool {
-        self.0.lock().is_webhook()
-    }
-
-    /// Hands the messages in flight back to the relay if one of Kafka's has gone unanswered for
-    /// `RESPONSE_TIMEOUT`.
-    fn withdraw_stalled(&mut self) {
-        self.0.lock().replace_hanging_producer(RESPONSE_TIMEOUT);
+        match client.broker {
+            Broker::Kafka => Capabilities::streaming(LaneLimit::SlowStart),
+            Broker::RabbitMq if client.is_webhook() => Capabilities {
+                lane_limit: LaneLimit::Fixed(1),
+                // Without batches, the core reaches this limit before the client has to decline a
+                // message.
+                concurrency: Some((MAX_MESSAGES_IN_FLIGHT - 1) * client.batch_size()),
+                batch_size: client.batch_size(),
+                request_timeout: RESPONSE_TIMEOUT,
+                deduplicates: true,
+            },
+            Broker::RabbitMq => Capabilities::streaming(LaneLimit::Fixed(1)),
+        }
     }
 
     /// Returns `false` if the client cannot accept the event now.
@@ -306,48 +299,56 @@ impl SinkClient for SharedClient {
         self.0.lock().producer.release_buffered();
     }
 
-    /// Hands all messages in flight back to the relay, unless that is already in progress.
-    fn withdraw_all(&mut self) {
+    /// Completes at once, whereas a real sink needs a moment.
+    fn recall(&mut self, reason: Recall) {
         let mut client = self.0.lock();
-        if client.is_withdrawing {
-            return;
-        }
-        client.is_withdrawing = true;
-
-        match client.broker {
-            Broker::Kafka => client.purge(),
-            // Messages that were sent to RabbitMQ can still be written and acknowledged.
-            Broker::RabbitMq => client.abandon_in_flight(),
-        }
-        client.put_update(SinkUpdate::Reset(Pace::Normal));
-    }
-
-    /// Discards all messages in flight, including those that a withdrawal has left on their way.
-    fn abort_in_flight(&mut self) {
-        let mut client = self.0.lock();
-        if client.in_flight.is_empty() {
-            return;
-        }
-        client.observations.push(Observation::Reached(Reached::Aborted));
-
-        match client.broker {
-            Broker::Kafka => {
-                drop(client);
-                self.withdraw_all();
-            }
-            Broker::RabbitMq => client.reset(Pace::Normal),
+        match reason {
+            Recall::Stalled => client.replace_hanging_producer(RESPONSE_TIMEOUT),
+            Recall::Outage => client.withdraw(),
+            Recall::LostStream => client.abort(),
         }
     }
 }
 
 impl Client {
+    /// Hands all messages in flight back to the relay, unless that is already in progress.
+    fn withdraw(&mut self) {
+        if self.is_withdrawing {
+            return;
+        }
+        self.is_withdrawing = true;
+
+        match self.broker {
+            Broker::Kafka => self.purge(),
+            // Messages that were sent to RabbitMQ can still be written and acknowledged.
+            Broker::RabbitMq => self.abandon_in_flight(),
+        }
+        self.put_update(SinkUpdate::Reset(Pace::Normal));
+    }
+
+    /// Discards all messages in flight, including those that a withdrawal has left on their way.
+    fn abort(&mut self) {
+        if self.in_flight.is_empty() {
+            return;
+        }
+        self.observations.push(Observation::Reached(Reached::Aborted));
+
+        match self.broker {
+            Broker::Kafka => self.withdraw(),
+            Broker::RabbitMq => self.reset(Pace::Normal),
+        }
+    }
+
     /// Returns whether the mailbox has updates that the core has not taken.
     pub fn has_updates(&self) -> bool {
         self.mailbox.updates_taken() < self.update_count
     }
 
     pub fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && !self.has_updates() && !self.is_withdrawing
+        self.in_flight.is_empty()
+            && self.open_requests.is_empty()
+            && !self.has_updates()
+            && !self.is_withdrawing
     }
 
     /// Returns whether a pause may count this sink as drained: nothing is in flight, or a
@@ -408,8 +409,7 @@ impl Client {
         }
         if self.in_flight.is_empty() && self.is_withdrawing {
             self.is_withdrawing = false;
-            self.put_update(SinkUpdate::Room);
-            self.required_updates = self.update_count;
+            self.put_barrier(SinkUpdate::Room);
         }
         if self.has_room() && self.must_report_room {
             self.must_report_room = false;
@@ -483,8 +483,7 @@ impl Client {
         self.in_flight.clear();
         self.written_partitions.clear();
         self.producer = self.producer.successor();
-        self.put_update(SinkUpdate::Reset(pace));
-        self.required_updates = self.update_count;
+        self.put_barrier(SinkUpdate::Reset(pace));
     }
 
     /// Notes that the relay no longer waits for the messages in flight.
@@ -512,7 +511,7 @@ impl Client {
     /// accepted and then rejected.
     fn enqueue(&mut self, id: DeliveryId, message: Message) -> bool {
         self.was_offered_event = true;
-        if self.is_withdrawing || self.mailbox.updates_taken() < self.required_updates {
+        if self.is_withdrawing || !self.mailbox.admit() {
             return false;
         }
         assert!(
@@ -534,11 +533,13 @@ impl Client {
             // seen the rejection, so that no later event of the key overtakes the
             // rejected one.
             if self.broker == Broker::Kafka {
-                self.put_update(SinkUpdate::Room);
-                self.required_updates = self.update_count;
+                self.put_barrier(SinkUpdate::Room);
             }
         } else {
             self.requests += 1;
+            if self.is_webhook() && self.open_requests.begin(id, message.lane) {
+                self.observations.push(Observation::Overlapped(message.event));
+            }
             if self.models_kafka_batches() {
                 // The detailed model of Kafka also puts the event into a record batch.
                 self.submit(id, message.lane);
@@ -663,7 +664,16 @@ impl Client {
         }
     }
 
+    /// Reports an update that the core must take before the client accepts another message.
+    fn put_barrier(&mut self, update: SinkUpdate) {
+        self.mailbox.put_barrier([update]);
+        self.update_count += 1;
+    }
+
     fn put_update(&mut self, update: SinkUpdate) {
+        if let SinkUpdate::Outcome(id, _) = &update {
+            self.open_requests.answer(*id);
+        }
         self.mailbox.put(update);
         self.update_count += 1;
     }

@@ -178,7 +178,7 @@ impl<'h> World<'h> {
             let mailbox = client_state.lock().mailbox.clone();
             // Only Kafka's client has this kind of lane limit, and only its sink uses adaptive
             // batching.
-            let is_kafka = sink.lane_limit() == LaneLimit::SlowStart;
+            let is_kafka = sink.capabilities().lane_limit == LaneLimit::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),
                 sink,

@@ -59,7 +59,7 @@ use crate::relay::status::board::TrafficBoard;
 use crate::relay::status::journal::Journal;
 use crate::relay::status::state::SinkStatus;
 use crate::routing::{Router, SinkIndex};
-use crate::sink::{DeduplicationScope, Mailbox, ReceiptedRecord, Sink};
+use crate::sink::{DeduplicationScope, Mailbox, SessionNews, Sink};
 
 #[derive(Debug)]
 pub struct Dispatch {
@@ -159,29 +159,24 @@ impl Dispatch {
         self.sinks().any(|dispatcher| dispatcher.sink.has_new_lanes())
     }
 
-    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. The Kafka sink
-    /// does not count that time towards retiring an idle topic. A retired topic adopts a new
-    /// partition count at once, so a restart could redeliver old events behind newer ones.
-    pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
-        for dispatcher in self.sinks_mut() {
-            dispatcher.sink.set_unconfirmed_age(age);
-        }
+    pub(super) fn inform(&mut self, news: SessionNews<'_>) {
+        self.sinks_mut().for_each(|dispatcher| dispatcher.sink.inform(news));
     }
 
     /// Forgets the events of the previous session, and passes `scope` to the sinks.
     pub(super) fn begin_session(&mut self, scope: &DeduplicationScope) {
-        for dispatcher in self.sinks_mut() {
-            dispatcher.sink.begin_session();
-            dispatcher.sink.set_deduplication_scope(scope);
-        }
+        self.inform(SessionNews::Began(scope));
         self.sinks_mut().for_each(SinkDispatcher::begin_session);
     }
 
-    /// Passes the records that the receipts of earlier sessions name to the sinks.
-    pub(super) fn expect_records(&mut self, records: &[ReceiptedRecord]) {
-        for dispatcher in self.sinks_mut() {
-            dispatcher.sink.expect_records(records);
-        }
+    /// Makes every sink's client give up its events, because another instance may take the stream.
+    pub fn recall_for_lost_stream(&mut self) {
+        self.sinks_mut().for_each(SinkDispatcher::recall_for_lost_stream);
+    }
+
+    /// Returns the name of a sink whose client may still transmit recalled events, if there is one.
+    pub fn recalling_sink(&self) -> Option<&str> {
+        self.sinks().find(|sink| sink.is_recalling()).map(|sink| sink.name.as_str())
     }
 
     pub(super) fn sinks(&self) -> slice::Iter<'_, SinkDispatcher> {

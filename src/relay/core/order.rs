@@ -27,8 +27,10 @@
 //!   order.
 //!
 //! A lane is *closed* while the sink cannot send there, and in a backoff after a failed delivery.
+//! It is [*held*](holds) while an abandoned request of it may still be processed.
 //! Other lanes continue meanwhile. The code is pure, and takes the time as an argument.
 
+mod holds;
 mod lane;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -36,6 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
+use self::holds::Holds;
 use self::lane::LaneState;
 use crate::sink::{DeliveryId, Lane, LaneLimit, Pace};
 
@@ -60,6 +63,7 @@ pub struct DeliveryQueue<E> {
     lanes: HashMap<Lane, LaneState, FixedState>,
     /// The lanes in a backoff, ordered by its end.
     backoff_ends: BTreeSet<(Instant, Lane)>,
+    holds: Holds,
     /// The IDs of the deliveries that may be sent, in the order in which to send them.
     ready: VecDeque<u64>,
     /// Whether `lane_limit` applies, or every lane is restricted to one event at a time.
@@ -102,18 +106,35 @@ impl<E> DeliveryQueue<E> {
             outstanding_count: 0,
             lanes: HashMap::default(),
             backoff_ends: BTreeSet::new(),
+            holds: Holds::default(),
             ready: VecDeque::new(),
             pace: Pace::Normal,
             lane_limit,
         }
     }
 
-    /// Forgets all deliveries and lanes, for a new session. The pace is kept, because the sink that
-    /// set it outlives the session. IDs are never reused, so a late update about a forgotten
-    /// delivery has no effect.
+    /// Forgets all deliveries and lanes, for a new session. The pace and the holds are kept,
+    /// because the sink outlives the session. IDs are never reused, so a late update about a
+    /// forgotten delivery can only end its hold.
     pub fn clear(&mut self) {
         let first = self.first_id + self.deliveries.len() as u64;
-        *self = Self { first_id: first, pace: self.pace, ..Self::new(self.lane_limit) };
+        let holds = std::mem::take(&mut self.holds);
+        *self = Self { first_id: first, pace: self.pace, holds, ..Self::new(self.lane_limit) };
+    }
+
+    /// Holds the lane of a delivery in flight that is about to be abandoned, until
+    /// [`Self::release_hold`]. After a reset, the hold also ends at `times_out_at`.
+    pub fn hold_lane(&mut self, id: DeliveryId, times_out_at: Instant) {
+        if let Some(lane) = self.get(id).map(|delivery| delivery.lane) {
+            self.holds.add(lane, id, times_out_at);
+        }
+    }
+
+    /// Ends the hold for a delivery, if there is one, because it was answered or never sent.
+    pub fn release_hold(&mut self, id: DeliveryId, now: Instant) {
+        if let Some(lane) = self.holds.remove(id) {
+            self.admit_waiting(lane, now);
+        }
     }
 
     /// Queues an event at the end of `lane`, and records whether that lane is open.
@@ -208,6 +229,7 @@ impl<E> DeliveryQueue<E> {
     pub fn reset(&mut self, pace: Pace, now: Instant) -> u64 {
         self.pace = pace;
         self.ready.clear();
+        self.holds.on_requests_cancelled();
         for lane in self.lanes.values_mut() {
             lane.admitted = 0;
             lane.waiting.clear();
@@ -257,13 +279,18 @@ impl<E> DeliveryQueue<E> {
         true
     }
 
-    /// When the next backoff ends, at which time [`Self::resume_due_lanes`] should be called.
+    /// When the next backoff or hold ends, at which time [`Self::resume_due_lanes`] should be
+    /// called.
     pub fn next_due(&self) -> Option<Instant> {
-        self.backoff_ends.first().map(|(due, _)| *due)
+        let backoff_end = self.backoff_ends.first().map(|(due, _)| *due);
+        backoff_end.into_iter().chain(self.holds.next_end()).min()
     }
 
-    /// Ends the backoffs that are over.
+    /// Ends the backoffs and holds that are over.
     pub fn resume_due_lanes(&mut self, now: Instant) {
+        for lane in self.holds.remove_timed_out(now) {
+            self.admit_waiting(lane, now);
+        }
         while let Some((due, lane)) = self.backoff_ends.first().copied()
             && due <= now
         {
@@ -447,7 +474,8 @@ impl<E> DeliveryQueue<E> {
     /// key, and the map would grow without bound.
     fn admit_waiting(&mut self, lane: Lane, now: Instant) {
         let Some(state) = self.lanes.get_mut(&lane) else { return };
-        while state.has_room(self.pace, self.lane_limit, now)
+        while !self.holds.contains(lane)
+            && state.has_room(self.pace, self.lane_limit, now)
             && let Some(id) = state.waiting.pop_front()
         {
             let delivery = match index(self.first_id, id) {

@@ -120,7 +120,7 @@ pub(super) fn classify_rejection(
 /// `None`, returns whether that is true of any sink.
 pub(super) fn may_deduplicate(cx: &Context<'_>, sink: Option<SinkIndex>) -> bool {
     cx.pipeline.dispatch.sinks().any(|dispatcher| {
-        sink.is_none_or(|sink| sink == dispatcher.index) && dispatcher.sink.deduplicates()
+        sink.is_none_or(|sink| sink == dispatcher.index) && dispatcher.capabilities.deduplicates
     })
 }
 

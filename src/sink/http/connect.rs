@@ -35,6 +35,10 @@ impl Connector for HttpConnector {
         self.0.concurrency
     }
 
+    fn request_timeout(&self) -> Duration {
+        self.0.timeout
+    }
+
     async fn connect(&self) -> Result<HttpConnection, Failure> {
         let EndpointConfig { address, tls, .. } = &self.0.endpoint;
         Ok(HttpConnection { pool: open_pool(address, tls).await?, config: self.0.clone() })

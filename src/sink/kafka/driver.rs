@@ -16,7 +16,7 @@ use tracing::info;
 use super::block::Until;
 use super::health::{ProducerHealth, Replacement};
 use super::monitor_shell::MonitorShell;
-use super::pool::{Action, Command, Observation, Pool};
+use super::pool::{Action, Observation, Pool};
 use super::producers::Producers;
 use super::replacement::{REPLACEMENT_BACKOFF, Replacer};
 use super::shared::Shared;
@@ -77,9 +77,8 @@ impl Driver {
             let action = self.active.lock().pool.step(observed, Instant::now());
             match action {
                 Action::Wait(interval) => thread::park_timeout(interval.min(next_lookup)),
-                Action::Run(Command::Withdraw) => self.monitor.health().on_withdrawal(),
-                Action::Run(Command::WithdrawStalled) => self.monitor.on_window_full(),
-                Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
+                Action::TimeOutEarly => self.monitor.on_window_full(),
+                Action::Stop(deadline) => return self.stop(deadline),
                 Action::Replace(why) => self.replace(why),
                 Action::Create(size) => self.create_producers(size),
                 Action::Connect(size) => self.begin_resize(size),
@@ -272,23 +271,19 @@ impl Driver {
         active.pool.on_created(producers.size(), Instant::now());
         active.pool.set_merged_request_bytes(producers.merged_request_bytes());
         active.producers = Some(Arc::new(producers));
-        // The pool opens once the relay has read up to `update_number`, the last of these updates.
-        self.shared.mailbox.put_all_numbered(self.updates.drain(..), |update_number| {
-            if self.monitor.health().accepts_events() {
-                active.pool.open(update_number);
-            }
-        });
+        if self.monitor.health().accepts_events() {
+            self.shared.mailbox.open(self.updates.drain(..));
+        } else {
+            self.shared.mailbox.put_all(self.updates.drain(..));
+        }
     }
 
     /// Reopens the pool, for example after librdkafka's queue was full. Events are accepted once
     /// the relay has read the `SinkUpdate::Room`.
     fn resume(&mut self) {
-        let mut active = self.active.lock();
-        self.shared
-            .mailbox
-            .put_all_numbered([SinkUpdate::Room], |update_number| active.pool.open(update_number));
-        let interval = active.pool.poll_interval(self.monitor.health().pace(), Instant::now());
-        drop(active);
+        self.shared.mailbox.open([SinkUpdate::Room]);
+        let pace = self.monitor.health().pace();
+        let interval = self.active.lock().pool.poll_interval(pace, Instant::now());
         // librdkafka's queue may still be full, so wait to avoid a busy loop with the relay.
         thread::park_timeout(interval);
     }

@@ -16,7 +16,8 @@
 //!
 //! A replacement can interrupt any phase. In a resize, the *drain* is the wait until the old
 //! producers have nothing in flight. Independently of its phase, the pool is *open* while it
-//! accepts events, and otherwise *closed*.
+//! accepts events, and otherwise *closed*. The sink's [`Mailbox`] records which, and whether the
+//! relay is recalling its events.
 //!
 //! A partition changes its producer only together with all others, and with nothing in flight. The
 //! reason is that Kafka accepts any sequence number from a producer that it does not know yet. To
@@ -24,9 +25,6 @@
 //! start](crate::sink::LaneLimit::SlowStart). The sink can request one only with
 //! `SinkUpdate::Reset`, which applies to all partitions, and makes the relay send every
 //! unacknowledged event again.
-//!
-//! A pool that reopens accepts events only once the relay has taken the update that says so from
-//! the [mailbox](crate::sink::mailbox).
 //!
 //! This module reads no clock. The sink's [driver](super::driver) supplies the observations and
 //! carries out the actions.
@@ -45,7 +43,7 @@ use self::assignment::Assignment;
 use self::scaling::Scaling;
 pub(super) use self::scaling::{ClusterState, STATISTICS_INTERVAL};
 use super::health::Replacement;
-use crate::sink::{Lane, Pace};
+use crate::sink::{Lane, Mailbox, Pace, Recall};
 
 /// The normal interval between polls of the producers. It lets the driver and the relay wake once
 /// for many acknowledgements.
@@ -66,26 +64,12 @@ const MAX_SILENCE: Duration = Duration::from_secs(3);
 /// write.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request from the relay to the driver.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Command {
-    /// Purge the events in flight, so that the relay can park them during an outage, or because it
-    /// no longer owns the stream. Accept no more until a broker answers.
-    Withdraw,
-    /// Purge the events of a hanging broker after a shorter timeout than usual, because the relay's
-    /// window is full.
-    WithdrawStalled,
-    /// Stop the sink. The events in flight may be acknowledged until this deadline.
-    Stop(Instant),
-}
-
 /// The state of the producers and the cluster, which the driver passes to each [`Pool::step`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observation {
     /// Why the producers must be replaced, if they must.
     pub(super) replacement: Option<Replacement>,
-    /// Whether the sink may accept events. It is false from a [`Command::Withdraw`] until a broker
-    /// answers.
+    /// Whether the sink may accept events. It is false from a recall until a broker answers.
     pub(super) accepts_events: bool,
     /// Whether the cluster is healthy, throttled or degraded, which decides whether the pool may
     /// be resized.
@@ -107,9 +91,11 @@ pub(super) struct Observation {
 pub(super) enum Action {
     /// Sleep for at most this long before the next step.
     Wait(Duration),
-    /// Carry out this command from the relay.
-    Run(Command),
-    /// Purge and close all producers, including those that are connecting.
+    /// Give a hanging broker a shorter timeout than usual, because the relay's window is full.
+    TimeOutEarly,
+    /// Stop the sink. The events in flight may be acknowledged until this deadline.
+    Stop(Instant),
+    /// Purge and close all producers, including those that are connecting. That ends a recall.
     Replace(Replacement),
     /// Create this many producers, and call [`Pool::on_created`] or [`Pool::on_creation_failed`].
     Create(usize),
@@ -120,7 +106,7 @@ pub(super) enum Action {
     Switch(Duration),
     /// Cancel the resize, and close the new producers. The text is the reason to log.
     Abandon(&'static str),
-    /// Tell the relay that it may send again, and call [`Pool::open`].
+    /// Open the mailbox, which tells the relay that it may send again.
     Resume,
 }
 
@@ -140,16 +126,9 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Pool {
     phase: Phase,
-    /// The sequence number of the update that the relay must take from the sink's mailbox before
-    /// it may send. It is `None` while the pool is closed.
-    opening_update: Option<u64>,
-    /// The pending commands, with at most one of each kind.
-    commands: Vec<Command>,
-    /// Whether nothing was sent since the last [`Command::Withdraw`], which makes another one
-    /// unnecessary.
-    is_withdrawn: bool,
-    /// Whether [`Self::request_abort`] has found events in flight since the last step.
-    is_abort_requested: bool,
+    mailbox: Mailbox,
+    stop_deadline: Option<Instant>,
+    must_time_out_early: bool,
     /// The time of the last acknowledgement, or of the first send after an idle period.
     progress_at: Instant,
     assignment: Assignment,
@@ -158,14 +137,12 @@ pub(super) struct Pool {
 
 impl Pool {
     /// Creates a running pool of one producer.
-    pub(super) fn new(max_size: usize, now: Instant) -> Self {
+    pub(super) fn new(max_size: usize, mailbox: Mailbox, now: Instant) -> Self {
         Self {
             phase: Phase::Running,
-            // The pool starts open, without an update to wait for.
-            opening_update: Some(0),
-            commands: Vec::new(),
-            is_withdrawn: false,
-            is_abort_requested: false,
+            mailbox,
+            stop_deadline: None,
+            must_time_out_early: false,
             progress_at: now,
             assignment: Assignment::new(1),
             scaling: Scaling::new(max_size, now),
@@ -196,36 +173,19 @@ impl Pool {
         self.size() > 1 || self.phase != Phase::Running
     }
 
-    /// Makes the next step withdraw the events that are still in flight then, if there are any.
-    /// That cannot be decided now, because the relay can learn of the last acknowledgement before
-    /// [`Self::on_polled`] does.
-    pub(super) fn request_abort(&mut self) {
-        self.is_abort_requested = self.assignment.in_flight() > 0;
+    /// Makes the next step stop the sink. Only the first call has an effect.
+    pub(super) fn request_stop(&mut self, deadline: Instant) {
+        self.stop_deadline.get_or_insert(deadline);
     }
 
-    /// Queues the command unless it repeats an earlier one, and returns whether it was queued.
-    pub(super) fn submit(&mut self, command: Command) -> bool {
-        if command == Command::Withdraw {
-            if self.is_withdrawn {
-                return false;
-            }
-            self.is_withdrawn = true;
-        }
-
-        let kind = mem::discriminant(&command);
-        let is_new = self.commands.iter().all(|queued| mem::discriminant(queued) != kind);
-        if is_new {
-            self.commands.push(command);
-        }
-        is_new
+    pub(super) fn request_early_timeout(&mut self) {
+        self.must_time_out_early = true;
     }
 
-    /// Returns the index of the producer for a partition's next event. `leader` is the broker ID of
-    /// the partition's leader. Returns `None` if the pool is closed, or if the relay has yet to
-    /// take the update that opened it. `updates_taken` counts the updates that it has taken.
-    pub(super) fn admit(&mut self, lane: Lane, leader: i32, updates_taken: u64) -> Option<usize> {
-        let opening_update = self.opening_update?;
-        (updates_taken >= opening_update).then(|| self.assignment.producer_for(lane, leader))
+    /// Returns the index of the producer for a partition's next event, or `None` if the mailbox
+    /// does not admit it. `leader` is the broker ID of the partition's leader.
+    pub(super) fn admit(&mut self, lane: Lane, leader: i32) -> Option<usize> {
+        self.mailbox.admit().then(|| self.assignment.producer_for(lane, leader))
     }
 
     /// Records that an event of `bytes` is in flight, and returns whether the driver was idle and
@@ -241,15 +201,8 @@ impl Pool {
         if was_idle {
             self.progress_at = now();
         }
-        self.is_withdrawn = false;
         self.assignment.on_sent(lane, bytes);
         was_idle
-    }
-
-    /// Closes the pool because librdkafka's queue is full. A later step reopens it with
-    /// [`Action::Resume`].
-    pub(super) fn on_queue_full(&mut self) {
-        self.opening_update = None;
     }
 
     /// Records the result of one poll. `acknowledged` has the lane of each acknowledged event.
@@ -278,40 +231,37 @@ impl Pool {
     }
 
     /// Records that `size` new producers have replaced all others. The pool stays closed until
-    /// [`Self::open`].
+    /// the driver opens the mailbox.
     pub(super) fn on_created(&mut self, size: usize, now: Instant) {
         self.phase = Phase::Running;
         self.assignment = Assignment::new(size);
         self.scaling.on_created(now);
     }
 
-    /// Opens the pool, with effect from when the relay has taken the update with this sequence
-    /// number.
-    pub(super) fn open(&mut self, update_number: u64) {
-        self.opening_update = Some(update_number);
-    }
-
     /// Advances the state machine, and returns the driver's most urgent action.
     pub(super) fn step(&mut self, observed: Observation, now: Instant) -> Action {
-        let is_abort_requested = mem::take(&mut self.is_abort_requested);
-        if is_abort_requested && self.assignment.in_flight() > 0 {
-            self.submit(Command::Withdraw);
+        if let Some(deadline) = self.stop_deadline {
+            self.mailbox.close();
+            // The stop can overtake a recall, whose events must not be sent any more.
+            return Action::Stop(self.mailbox.pending_recall().map_or(deadline, |_| now));
+        }
+        // This is decided only here, after a poll, because the relay can learn of the last
+        // acknowledgement before `on_polled` does.
+        let is_idle =
+            matches!(self.phase, Phase::Stopped { .. }) || self.assignment.in_flight() == 0;
+        if is_idle && self.mailbox.pending_recall() == Some(Recall::LostStream) {
+            self.mailbox.end_recall();
         }
 
-        if let Some(stop) = self.commands.iter().find(|it| matches!(it, Command::Stop(_))) {
-            self.opening_update = None;
-            // The stop can overtake a withdrawal, whose events must not be sent any more.
-            return Action::Run(if self.is_withdrawn { Command::Stop(now) } else { *stop });
-        }
         if let Phase::Stopped { size, until } = self.phase {
             return if now < until { Action::Wait(until - now) } else { Action::Create(size) };
         }
-
-        if let Some(command) = self.commands.pop() {
-            return Action::Run(command);
+        if mem::take(&mut self.must_time_out_early) {
+            return Action::TimeOutEarly;
         }
 
-        if let Some(reason) = observed.replacement {
+        let withdrawal = self.mailbox.pending_recall().map(|_| Replacement::Withdrawn);
+        if let Some(reason) = observed.replacement.or(withdrawal) {
             let size = match reason {
                 // A failed delivery does not suggest too many producers. Nor does a planned
                 // replacement, for example to lower the batch size.
@@ -325,7 +275,7 @@ impl Pool {
                 _ => 1,
             };
             self.phase = Phase::Stopped { size, until: now };
-            self.opening_update = None;
+            self.mailbox.close();
             self.scaling.on_replaced(size);
             return Action::Replace(reason);
         }
@@ -336,7 +286,7 @@ impl Pool {
 
         match self.phase {
             Phase::Draining { .. } => Action::Wait(POLL_INTERVAL),
-            _ if self.opening_update.is_none() && observed.accepts_events => Action::Resume,
+            _ if self.mailbox.is_closed() && observed.accepts_events => Action::Resume,
             _ => Action::Wait(self.poll_interval(observed.pace, now)),
         }
     }
@@ -374,7 +324,7 @@ impl Pool {
             }
             (Phase::Connecting, Some(true)) => {
                 self.phase = Phase::Draining { since: now };
-                self.opening_update = None;
+                self.mailbox.close();
                 return None;
             }
             (Phase::Draining { since }, _) if self.assignment.in_flight() == 0 => {

@@ -197,7 +197,10 @@ impl Producers {
         }
 
         let is_alive = |producer: &Producer| producer.client().fatal_error().is_none();
-        self.flush(is_alive, DRAIN_PROGRESS_TIMEOUT, DRAIN_TIMEOUT);
+        // A recall ends the wait, during which the producers keep sending.
+        let is_awaited =
+            |it: &Producer| is_alive(it) && self.shared.mailbox.pending_recall().is_none();
+        self.flush(is_awaited, DRAIN_PROGRESS_TIMEOUT, DRAIN_TIMEOUT);
         // A fatal error stops a producer, so only the responses to requests that it has already
         // sent still arrive.
         self.flush(

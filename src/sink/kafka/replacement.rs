@@ -69,6 +69,9 @@ impl Replacer<'_> {
         producers: Arc<Producers>,
         why: Replacement,
     ) -> (Vec<SinkUpdate>, Duration) {
+        if self.shared.mailbox.pending_recall().is_some() {
+            self.monitor.health().on_withdrawal();
+        }
         if self.monitor.health().accepts_events() {
             producers.drain();
         } else {
@@ -93,13 +96,6 @@ impl Replacer<'_> {
         let circumstances = Circumstances { merges_requests, may_lack_reports, is_backpressure };
         let diagnosis = Diagnosis::of(&failures, circumstances);
 
-        // A request without an answer may still be in its socket. Otherwise the connections are
-        // left alone, so that a lookup in progress does not fail.
-        if failures.iter().any(|failed| failed.may_be_written) {
-            producers.disconnect();
-        }
-        drop(producers);
-        self.monitor.clear_in_flight();
         tracing::info!(
             sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
             culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
@@ -107,6 +103,15 @@ impl Replacer<'_> {
             fatal = fatal.as_ref().map(|(_, reason)| reason.as_str()),
             "replacing the producer"
         );
+        // A request without an answer may still be in its socket. Otherwise the connections are
+        // left alone, so that a lookup in progress does not fail.
+        if failures.iter().any(|failed| failed.may_be_written) {
+            producers.disconnect();
+        }
+        // Dropping the producers can take long, and a handover need not wait for that.
+        self.shared.mailbox.end_recall();
+        drop(producers);
+        self.monitor.clear_in_flight();
         for code in &diagnosis.codes {
             self.shared.metrics.count_failure(&error::name(*code));
         }

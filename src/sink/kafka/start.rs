@@ -141,7 +141,8 @@ impl KafkaSink {
 
         let (exit_sender, driver_exit) = oneshot::channel();
         let mut pool =
-            Pool::new(options.config.max_producers, Instant::now()).with_min_size(producers.size());
+            Pool::new(options.config.max_producers, shared.mailbox.clone(), Instant::now())
+                .with_min_size(producers.size());
         pool.set_merged_request_bytes(producers.merged_request_bytes());
         let active =
             Arc::new(Mutex::new(ActivePool { pool, producers: Some(Arc::new(producers)) }));
@@ -154,15 +155,7 @@ impl KafkaSink {
         let thread = thread::Builder::new().name("kafka-driver".to_owned()).spawn(run);
         let driver = thread.map_err(thread_failure)?.thread().clone();
 
-        Ok(Self {
-            shared,
-            active,
-            topics: Arc::default(),
-            driver,
-            // Updates are numbered from 1, so 0 means that there is nothing to wait for.
-            rejection_update: 0,
-            driver_exit,
-        })
+        Ok(Self { shared, active, topics: Arc::default(), driver, driver_exit })
     }
 }
 

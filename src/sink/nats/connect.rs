@@ -82,6 +82,10 @@ impl Connector for NatsConnector {
         self.config.concurrency
     }
 
+    fn request_timeout(&self) -> Duration {
+        self.config.timeout
+    }
+
     /// Tries the servers in order. If all fail, returns the first failure that is not transient, or
     /// else the last one.
     async fn connect(&self) -> Result<NatsConnection, Failure> {

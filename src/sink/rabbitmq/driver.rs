@@ -39,13 +39,7 @@ impl StateHandle {
     fn update<T>(&self, change: impl FnOnce(&mut PublishState, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state, Instant::now());
-        // The closure returns the mailbox's number for the last update, from which the state can
-        // later tell whether the relay has taken these updates.
-        state.flush(|updates| {
-            let mut last_number = 0;
-            self.mailbox.put_all_numbered(updates.drain(..), |number| last_number = number);
-            last_number
-        });
+        state.flush();
         result
     }
 
@@ -111,6 +105,7 @@ impl Driver {
                     (Action::Disconnect(failure), _) => {
                         // The channel owns the connection, so this drops both.
                         channel = None;
+                        handle.mailbox.end_recall();
                         handle.mailbox.set_connected(false);
                         tracing::warn!(sink = self.sink, %failure, "reconnecting to RabbitMQ");
                         // Start the next attempt with another of the configured servers.

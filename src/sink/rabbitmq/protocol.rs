@@ -8,17 +8,16 @@ use tokio::time::Instant;
 use super::message::{AmqpMessage, Envelope, MessageLimits};
 use super::probe::PublishProbeResult;
 use crate::primitives::failure::Failure;
+use crate::sink::Recall;
 
 /// An input from the relay.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
-    /// Give up all events that have no outcome yet, so that the relay can park them. The sink
-    /// accepts no new ones until the broker has answered the messages that were already
-    /// published, or their channel has been replaced.
-    Withdraw,
-    /// Like `Withdraw`, but drop the connection instead of waiting for the broker's answers, so
-    /// that the messages which have not reached the broker never do.
-    Abort,
+    /// Give up all events that have no outcome yet. In an outage, the sink accepts no new ones
+    /// until the broker has answered the published messages, or their channel has been replaced.
+    /// After a lost stream it drops the connection instead, so that the messages which have not
+    /// reached the broker never do.
+    Recall(Recall),
     /// Try each failing destination with its next message, without waiting for its backoff to end.
     RetryNow,
     /// Shut down by this deadline. Until then, wait for the confirms of the messages in flight.

@@ -2,7 +2,7 @@
 //! to publish next.
 //!
 //! ```text
-//!  Withdrawn ◀── Withdraw ── Open ── ChannelClosed ──▶ OpeningChannel
+//!  Withdrawn ◀─── Recall ─── Open ── ChannelClosed ──▶ OpeningChannel
 //!      │                     ▲ ▲ ▲                          │
 //!      └─ all confirms ──────┘ │ └────── ChannelOpened ─────┘
 //!                              └─ Connected ── Connecting ◀── ConnectionLost, in any phase
@@ -15,8 +15,7 @@
 //! and another message in flight together. Other lanes do not wait for it.
 //!
 //! A closed channel ends its unconfirmed messages without an outcome, so each return to `Open`
-//! reports a reset. No message is accepted until the relay has taken that update from the mailbox,
-//! because later events would overtake the earlier ones.
+//! reports a reset. The [`Mailbox`] is closed in every other phase.
 //!
 //! This module does no I/O and reads no clock. The [driver](super::driver) supplies each
 //! [`BrokerEvent`], and carries out each [`Action`].
@@ -38,7 +37,7 @@ use super::protocol::{Action, BrokerEvent, Command};
 use super::quarantine::PublishDecision;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
-use crate::sink::{DeliveryId, Lane, Outcome, Pace, SinkUpdate};
+use crate::sink::{DeliveryId, Lane, Mailbox, Outcome, Pace, Recall, SinkUpdate};
 
 /// The upper limit for messages in flight. Quorum queues are fastest with about this many. A higher
 /// limit would also slow down lapin, which scans all unconfirmed messages for each cumulative ack.
@@ -59,7 +58,7 @@ enum Phase {
     Open,
     /// The relay has withdrawn its deliveries. The sink awaits their confirms, but does not report
     /// them. Disconnecting instead could break the order, because the broker could still store
-    /// those messages after later ones of the same key. Only [`Command::Abort`] accepts that.
+    /// those messages after later ones of the same key. Only [`Recall::LostStream`] accepts that.
     Withdrawn,
     OpeningChannel,
     /// There is no connection. The failure says why it was lost, or why the last attempt failed.
@@ -81,15 +80,7 @@ pub(super) struct PublishState {
     /// The limits on a message's size on the current connection.
     limits: MessageLimits,
     phase: Phase,
-    /// How many updates the relay must have taken before it may send, so that it has seen the last
-    /// reset. `None` means that it may not send at all: the phase is not `Open`, or `flush`
-    /// has not yet put the reset in the mailbox.
-    required_updates: Option<u64>,
-    /// Whether the relay has withdrawn its deliveries and offered none since. A repeated
-    /// `Withdraw` is then ignored.
-    is_withdrawn: bool,
-    /// Whether the relay has aborted its deliveries since the last call of `next_actions`.
-    is_abort_pending: bool,
+    mailbox: Mailbox,
     /// Whether a message was refused because too many were in flight, so that the relay waits for
     /// `SinkUpdate::Room`.
     awaits_room: bool,
@@ -126,16 +117,14 @@ impl PublishState {
         settings: PublishSettings,
         limits: MessageLimits,
         destinations: Destinations,
+        mailbox: Mailbox,
         now: Instant,
     ) -> Self {
         Self {
             settings,
             limits,
             phase: Phase::Open,
-            // There has been no reset yet, so the relay may send at once.
-            required_updates: Some(0),
-            is_withdrawn: false,
-            is_abort_pending: false,
+            mailbox,
             awaits_room: false,
             accepted: Vec::new(),
             probe: None,
@@ -162,14 +151,11 @@ impl PublishState {
 
     /// Decides whether the relay may add a message to its batch, and if so returns the size limits
     /// for that message. If it returns `None`, a later `SinkUpdate::Room` or reset tells the relay
-    /// to try again. `updates_taken` counts the updates that the relay has taken from the
-    /// mailbox.
-    pub(super) fn admit(&mut self, batch_len: usize, updates_taken: u64) -> Option<MessageLimits> {
-        let required_updates = self.required_updates?;
-        if updates_taken < required_updates {
+    /// to try again.
+    pub(super) fn admit(&mut self, batch_len: usize) -> Option<MessageLimits> {
+        if !self.mailbox.admit() {
             return None;
         }
-        self.is_withdrawn = false;
         let has_room = self.in_flight() + batch_len < self.settings.max_in_flight;
         if !has_room {
             self.awaits_room = true;
@@ -181,8 +167,8 @@ impl PublishState {
     /// Takes the admitted messages out of `batch` to publish them. If the channel has closed since
     /// their admission, they are discarded, because the next reset makes the relay enqueue them
     /// again.
-    pub(super) fn accept(&mut self, batch: &mut Vec<AmqpMessage>, updates_taken: u64) {
-        if self.required_updates.is_some_and(|required| updates_taken >= required) {
+    pub(super) fn accept(&mut self, batch: &mut Vec<AmqpMessage>) {
+        if self.mailbox.admit() {
             self.accepted.append(batch);
         }
         batch.clear();
@@ -190,25 +176,27 @@ impl PublishState {
 
     pub(super) fn on_command(&mut self, command: Command, now: Instant) {
         match command {
-            Command::Withdraw if self.is_withdrawn => {}
-            Command::Withdraw => {
-                self.is_withdrawn = true;
-                if matches!(self.phase, Phase::Open) {
-                    self.stop_accepting(Phase::Withdrawn);
-                }
-                self.updates.push(SinkUpdate::Reset(Pace::Normal));
-            }
-            Command::Abort if !self.may_transmit() && matches!(self.phase, Phase::Open) => {}
-            Command::Abort => {
-                self.on_command(Command::Withdraw, now);
-                // The driver may have events of this connection that it has not passed on yet, so
-                // the connection is dropped only after those.
-                self.is_abort_pending = true;
-            }
+            Command::Recall(reason) if self.mailbox.begin_recall(reason) => self.on_recall(reason),
+            Command::Recall(_) => {}
             Command::RetryNow => self.destinations.end_backoffs(now),
             Command::Stop(at) => {
                 self.stop_deadline.get_or_insert(at.checked_sub(CLOSE_TIME).unwrap_or(now));
             }
+        }
+    }
+
+    fn on_recall(&mut self, reason: Recall) {
+        let is_open = matches!(self.phase, Phase::Open);
+        if reason == Recall::Outage || self.may_transmit() || !is_open {
+            if is_open {
+                self.stop_accepting(Phase::Withdrawn);
+            }
+            self.updates.push(SinkUpdate::Reset(Pace::Normal));
+        }
+        // Otherwise `next_actions` drops the connection. It cannot happen here, because the driver
+        // may have events of this connection that it has not passed on yet.
+        if reason == Recall::Outage || !self.may_transmit() {
+            self.mailbox.end_recall();
         }
     }
 
@@ -277,11 +265,13 @@ impl PublishState {
 
     /// Appends what the driver must do now.
     pub(super) fn next_actions(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let is_aborted = mem::take(&mut self.is_abort_pending);
-        if is_aborted && self.may_transmit() {
+        if self.mailbox.pending_recall().is_some() && self.may_transmit() {
+            // The driver ends the recall when it has dropped the connection.
             let reason = "RabbitMQ had not confirmed all events when the relay had to stop sending";
             let failure = Failure::transient(reason).unacknowledged();
             self.on_event(BrokerEvent::ConnectionLost(failure), now);
+        } else {
+            self.mailbox.end_recall();
         }
 
         self.dispatch(now);
@@ -299,18 +289,9 @@ impl PublishState {
         actions.append(&mut self.actions);
     }
 
-    /// Passes the pending updates to `deliver`, which must move them to the mailbox and return the
-    /// number of the last one.
-    pub(super) fn flush(&mut self, deliver: impl FnOnce(&mut Vec<SinkUpdate>) -> u64) {
-        if self.updates.is_empty() {
-            return;
-        }
-        let number = deliver(&mut self.updates);
-        if matches!(self.phase, Phase::Open) {
-            // If this is still `None`, the updates include the reset from `open`, so the relay may
-            // send once it has taken them.
-            self.required_updates.get_or_insert(number);
-        }
+    /// Moves the pending updates to the mailbox.
+    pub(super) fn flush(&mut self) {
+        self.mailbox.put_all(self.updates.drain(..));
     }
 
     /// Counts the accepted messages that have no outcome yet.
@@ -442,7 +423,7 @@ impl PublishState {
     /// Enters `phase`, and discards the messages that were not yet published.
     fn stop_accepting(&mut self, phase: Phase) {
         self.phase = phase;
-        self.required_updates = None;
+        self.mailbox.close();
         self.accepted.clear();
     }
 
@@ -465,6 +446,7 @@ impl PublishState {
     fn open(&mut self) {
         self.phase = Phase::Open;
         self.updates.extend([SinkUpdate::Reset(Pace::Normal), SinkUpdate::Room]);
+        self.mailbox.open(self.updates.drain(..));
     }
 }
 

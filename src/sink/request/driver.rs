@@ -58,6 +58,7 @@ impl<C: Connector> RequestDriver<C> {
                     let was_blocked = failures > 0;
                     self.inbox.open(was_blocked);
                     self.serve(&connection).await;
+                    drop(connection);
                     self.inbox.close();
                     failures = 0;
                 }
@@ -84,7 +85,7 @@ impl<C: Connector> RequestDriver<C> {
         }
     }
 
-    /// Sends events on `connection` until it closes, the relay aborts them, the receiver is
+    /// Sends events on `connection` until it closes, the relay recalls them, the receiver is
     /// unreachable or the sink stops. In the last two cases, it first awaits the requests in
     /// flight. An abandoned request could otherwise reach the receiver after its own retry.
     async fn serve(&self, connection: &C::Connection) {
@@ -97,10 +98,13 @@ impl<C: Connector> RequestDriver<C> {
         let mut closed = pin!(connection.closed());
         let mut updates = Vec::new();
         loop {
-            if self.inbox.take_abort_request(events_in_flight > 0) {
-                self.inbox.mailbox.put_all(updates);
-                // Dropping the futures cancels their requests.
-                return;
+            if self.inbox.mailbox.pending_recall().is_some() {
+                self.inbox.mailbox.put_all(updates.drain(..));
+                if events_in_flight > 0 || !self.inbox.is_empty() {
+                    // Dropping the futures cancels their requests.
+                    return;
+                }
+                self.inbox.mailbox.end_recall();
             }
 
             let max_events = if must_reconnect { 0 } else { self.connector.concurrency() };

@@ -3,13 +3,12 @@
 //! The inbox is open while the driver has a connection. Closing it reports a [`SinkUpdate::Reset`].
 
 use std::collections::VecDeque;
-use std::mem;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::routing::RoutedEvent;
-use crate::sink::{DeduplicationScope, DeliveryId, Mailbox, Pace, SinkUpdate};
+use crate::sink::{DeduplicationScope, DeliveryId, Mailbox, Pace, Recall, SinkUpdate};
 
 #[derive(Debug)]
 pub(super) struct RequestInbox {
@@ -37,15 +36,8 @@ struct InboxState {
     /// flushes in one request. If an event is likely to fail, the relay can thus keep it out of
     /// the other events' request by flushing it separately. It stays empty without batches.
     flush_sizes: VecDeque<usize>,
-    /// How many updates the relay must have taken from the mailbox before it may push, or `None`
-    /// while the inbox is closed. This ensures that the relay has seen the last reset. If it
-    /// pushed an event and only then took that reset, it would enqueue the event a second
-    /// time.
-    required_updates: Option<u64>,
     /// Whether `push` has declined an event, so that the relay waits for `SinkUpdate::Room`.
     must_report_room: bool,
-    /// Whether the driver must cancel its requests, and has not seen that yet.
-    is_abort_requested: bool,
     /// Whether the driver was told to end once it is idle.
     is_finishing: bool,
 }
@@ -71,6 +63,7 @@ impl InboxState {
 
 impl RequestInbox {
     pub(super) fn new(mailbox: Mailbox, capacity: usize, batch_size: usize) -> Self {
+        mailbox.close();
         Self {
             mailbox,
             work_available: Notify::new(),
@@ -82,14 +75,10 @@ impl RequestInbox {
         }
     }
 
-    /// Queues an event. Returns `false` if the inbox is full or closed, or if the relay has not yet
-    /// taken the updates that [`Self::open`] put in the mailbox.
+    /// Queues an event. Returns `false` if the inbox is full, or the mailbox does not admit it.
     pub(super) fn push(&self, id: DeliveryId, event: &RoutedEvent) -> bool {
         let mut state = self.state.lock();
-        let has_room = state.queue.len() < self.capacity
-            && state
-                .required_updates
-                .is_some_and(|required| required <= self.mailbox.updates_taken());
+        let has_room = state.queue.len() < self.capacity && self.mailbox.admit();
         if has_room {
             state.queue.push_back((id, event.clone()));
             if self.batch_size > 1 {
@@ -125,44 +114,39 @@ impl RequestInbox {
         state.queue.drain(..count).collect()
     }
 
-    /// Tells the driver to give up the events that are queued or in flight.
-    pub(super) fn request_abort(&self) {
-        let mut state = self.state.lock();
-        // A closed inbox has neither.
-        state.is_abort_requested = state.required_updates.is_some();
-        self.work_available.notify_one();
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.lock().queue.is_empty()
     }
 
-    /// Takes a pending request to abort, and returns whether there is anything to abort.
-    /// `has_requests` says that the driver has requests in flight.
-    pub(super) fn take_abort_request(&self, has_requests: bool) -> bool {
-        let mut state = self.state.lock();
-        let is_requested = mem::take(&mut state.is_abort_requested);
-        is_requested && (has_requests || !state.queue.is_empty())
+    /// Tells the driver to give up the events that are queued or in flight. A closed inbox has
+    /// neither.
+    pub(super) fn recall(&self) {
+        // The lock keeps the driver from closing in between, after which it would not see the
+        // recall.
+        let _state = self.state.lock();
+        if !self.mailbox.is_closed() && self.mailbox.begin_recall(Recall::LostStream) {
+            self.work_available.notify_one();
+        }
     }
 
     /// Starts to accept events. `was_blocked` says that the driver has reported the sink as
     /// blocked, which this revokes.
     pub(super) fn open(&self, was_blocked: bool) {
-        let mut state = self.state.lock();
         let unblocked = was_blocked.then_some(SinkUpdate::Unblocked { destination: None });
-        let updates = unblocked.into_iter().chain([SinkUpdate::Room]);
-        self.mailbox.put_all_numbered(updates, |last_update_number| {
-            state.required_updates = Some(last_update_number);
-        });
+        self.mailbox.open(unblocked.into_iter().chain([SinkUpdate::Room]));
     }
 
     /// Stops accepting events, and returns every delivery to the relay. No request may be in
     /// flight.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        state.required_updates = None;
-        state.is_abort_requested = false;
+        self.mailbox.close();
         state.unflushed_events = 0;
         state.flush_sizes.clear();
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
         // The pace has no effect on these sinks, which always have one event in flight per lane.
         self.mailbox.put_all([SinkUpdate::Withdrawn(unsent), SinkUpdate::Reset(Pace::Normal)]);
+        self.mailbox.end_recall();
     }
 
     /// Tells the driver to end once it is idle. Returns whether the inbox is open, in which case
@@ -172,7 +156,7 @@ impl RequestInbox {
         state.is_finishing = true;
         state.flush();
         self.work_available.notify_one();
-        state.required_updates.is_some()
+        !self.mailbox.is_closed()
     }
 
     pub(super) fn is_finishing(&self) -> bool {

@@ -18,7 +18,7 @@ use crate::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
 use crate::routing::{ContentKind, Destination, Headers, RouteIndex, SinkIndex};
-use crate::sink::SinkUpdate;
+use crate::sink::{DeduplicationScope, SinkUpdate};
 
 const CONCURRENCY: usize = 40;
 
@@ -104,13 +104,17 @@ async fn an_abort_cancels_the_requests_in_flight_and_withdraws_the_queued_events
     let mut fixture = Fixture::start().await;
     let request = fixture.send(0..10).await;
     fixture.enqueue(10..13);
-    fixture.sink.abort_in_flight();
+    fixture.sink.recall(Recall::LostStream);
+    assert_eq!(fixture.mailbox.pending_recall(), Some(Recall::LostStream));
     assert_eq!(fixture.updates().await, ["withdrew 3", "reset", "Room"]);
+    assert_eq!(fixture.mailbox.pending_recall(), None);
     assert!(request.replies.is_closed(), "the request is still waiting for its response");
 
     // An idle sink keeps its connection, and still sends the next event.
-    fixture.sink.abort_in_flight();
-    assert_eq!(fixture.updates().await, Vec::<String>::new());
+    fixture.send(0..1).await.accept();
+    assert_eq!(fixture.updates().await, ["0 acknowledged"]);
+    fixture.sink.recall(Recall::LostStream);
+    assert_eq!(fixture.updates().await, ["Room"]);
     fixture.send(0..1).await.accept();
 }
 
@@ -213,7 +217,7 @@ async fn only_a_retry_repeats_a_deduplication_id() {
         if let Some(count) = recovery_count {
             let tables = [("outbox".to_owned(), count)].into();
             let recoveries = [("public".to_owned(), tables)].into();
-            fixture.sink.set_deduplication_scope(&DeduplicationScope { salt: None, recoveries });
+            fixture.sink.inform(SessionNews::Began(&DeduplicationScope { salt: None, recoveries }));
         }
         for message in &messages {
             let id = fixture.deduplication_id(message).await;
@@ -319,6 +323,11 @@ impl Connector for Receiver {
 
     fn concurrency(&self) -> usize {
         CONCURRENCY
+    }
+
+    /// A test answers every request itself, so none times out.
+    fn request_timeout(&self) -> Duration {
+        Duration::MAX
     }
 
     async fn connect(&self) -> Result<Self, Failure> {

@@ -17,7 +17,9 @@ use pgoutbox::internals::relay::DeliveryQueue;
 use pgoutbox::internals::routing::{
     ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
 };
-use pgoutbox::internals::sink::{DeliveryId, Mailbox, Outcome, Pace, Sink, SinkClient, SinkUpdate};
+use pgoutbox::internals::sink::{
+    DeliveryId, Mailbox, Outcome, Pace, Recall, Sink, SinkClient, SinkUpdate,
+};
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -90,7 +92,7 @@ impl SinkDriver {
             Metrics::new(relay_name, [sink_name]).unwrap().sink(sink_name).unwrap().clone();
         let sink = Box::new(start(mailbox.clone(), metrics.clone()).await?);
         Ok(Self {
-            order: DeliveryQueue::new(sink.lane_limit()),
+            order: DeliveryQueue::new(sink.capabilities().lane_limit),
             sink,
             mailbox,
             events: Vec::new(),
@@ -128,7 +130,7 @@ impl SinkDriver {
     /// Asks the sink to give up its in-flight events, as the relay does during an outage. The sink
     /// answers with a reset.
     pub(crate) fn recall_in_flight(&mut self) {
-        self.sink.withdraw_all();
+        self.sink.recall(Recall::Outage);
     }
 
     /// Ends the sink's backoffs, as the relay does after an operator has fixed something.

@@ -81,7 +81,11 @@ impl Session<'_, '_> {
     /// unless the simulation is over.
     fn run_successor(&mut self) -> Checked {
         self.world.superseded_processes += 1;
+        let superseded_at = self.world.now.instant;
         let successor_exit = self.world.run_process()?;
+        for client in self.clients {
+            client.0.lock().open_requests.wait(self.world.now.instant - superseded_at);
+        }
         self.world.superseded_processes -= 1;
         // The empty change gives this process's clients the conditions that have changed meanwhile.
         self.change_conditions(|_| {});

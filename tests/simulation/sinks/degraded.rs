@@ -27,6 +27,7 @@ impl Client {
     /// Advances the client's clock, and times out the messages that have hung for too long.
     pub fn wait(&mut self, duration: Duration) {
         self.time_since_last_accepted += duration;
+        self.open_requests.wait(duration);
         for in_flight in &mut self.in_flight {
             in_flight.age += duration;
         }

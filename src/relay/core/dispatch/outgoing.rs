@@ -35,13 +35,16 @@ use super::spans::SinkSpans;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
+use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::doubts::InDoubtEvents;
 use crate::relay::core::order::DeliveryQueue;
 use crate::relay::core::retry_limit::RetryLimiter;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::status::board::TrafficBoard;
 use crate::routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
-use crate::sink::{DeliveryId, Lane, LaneLimit, Mailbox, Pace, Sink, SinkUpdate};
+use crate::sink::{
+    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Pace, Recall, Sink, SinkUpdate,
+};
 
 /// Limits how often rejections are logged, because a full broker queue can reject a thousand keys
 /// at once.
@@ -53,6 +56,7 @@ pub struct SinkDispatcher {
     pub index: SinkIndex,
     pub name: String,
     pub sink: Sink,
+    pub capabilities: Capabilities,
     pub metrics: SinkMetrics,
     mailbox: Mailbox,
     /// The buffer for the mailbox's updates, which is reused to save allocations.
@@ -101,15 +105,15 @@ impl SinkDispatcher {
         rate_limiter: Option<RateLimiter>,
         traffic_statistics: TrafficBoard,
     ) -> Self {
-        let slots = sink
-            .concurrency()
-            .map(|max_events| RequestSlots::for_batches(max_events, sink.batch_size()));
+        let capabilities = sink.capabilities();
+        let Capabilities { lane_limit, concurrency, batch_size, .. } = capabilities;
+        let slots = concurrency.map(|max_events| RequestSlots::for_batches(max_events, batch_size));
         Self {
-            order: DeliveryQueue::new(sink.lane_limit()),
+            order: DeliveryQueue::new(lane_limit),
             blocked: BlockedDestinations::new(name.clone()),
             breakers: Breakers::new(name.clone(), slots.as_ref().map(RequestSlots::slot_count)),
             slots,
-            retry_limiter: returned::RETRY_LIMITER.scaled(sink.batch_size()),
+            retry_limiter: returned::RETRY_LIMITER.scaled(batch_size),
             saturated_since: None,
             in_doubt: InDoubtEvents::default(),
             unanswered: UnansweredEvents::default(),
@@ -118,6 +122,7 @@ impl SinkDispatcher {
             index,
             name,
             sink,
+            capabilities,
             metrics,
             mailbox,
             update_buffer: Vec::new(),
@@ -147,6 +152,17 @@ impl SinkDispatcher {
         self.abandon_in_flight();
         self.order.clear();
         self.prune_slots();
+    }
+
+    /// Makes the sink's client give up its events, because another instance may take the stream.
+    pub fn recall_for_lost_stream(&mut self) {
+        if !sabotage::active(Fault::KeepEventsInClient) {
+            self.sink.recall(Recall::LostStream);
+        }
+    }
+
+    pub fn is_recalling(&self) -> bool {
+        self.mailbox.pending_recall().is_some()
     }
 
     /// Queues an event at the end of its lane.
@@ -200,7 +216,7 @@ impl SinkDispatcher {
     /// so the caller must call this method again to get them.
     pub fn evict_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
         let failure = self.blocked.sink_failure()?.clone();
-        self.sink.withdraw_all();
+        self.sink.recall(Recall::Outage);
         self.is_evicting = true;
         Some((self.take_unsent(now), failure))
     }
@@ -260,7 +276,7 @@ impl SinkDispatcher {
     /// client. They stay queued here.
     pub fn withdraw_retries(&mut self) {
         if self.is_down() && self.order.is_any_in_flight(|event| event.origin.retry().is_some()) {
-            self.sink.withdraw_all();
+            self.sink.recall(Recall::Outage);
         }
     }
 
@@ -277,14 +293,9 @@ impl SinkDispatcher {
         // to send. Removing the newest first ensures that this next one is never a
         // cancelled event.
         for id in self.order.find(is_cancelled).into_iter().rev() {
-            let Some(delivery) = self.order.end_delivery(id, is_acknowledged, now) else {
-                continue;
-            };
-            if delivery.is_in_flight() {
-                self.in_doubt.add(&delivery.event);
-                self.unanswered.abandon(id, delivery.event.place);
-            }
-            cancelled.push(delivery.event);
+            self.abandon(id);
+            let delivery = self.order.end_delivery(id, is_acknowledged, now);
+            cancelled.extend(delivery.map(|delivery| delivery.event));
         }
         self.prune_slots();
         cancelled
@@ -370,7 +381,7 @@ impl SinkDispatcher {
     pub fn partition(&mut self, event: &RoutedEvent) -> Option<Lane> {
         // `LaneLimit::SlowStart` serves only to recognize the Kafka sink here: no other sink limits
         // its lanes in that way.
-        if self.sink.lane_limit() != LaneLimit::SlowStart {
+        if self.capabilities.lane_limit != LaneLimit::SlowStart {
             return None;
         }
         let (lane, _) = self.sink.lane(event);
@@ -488,7 +499,7 @@ impl SinkDispatcher {
 
         let mut must_end_batch = false;
         while slots.start_next(now, |id| self.enqueue(id, now)) {
-            if self.sink.batch_size() > 1 {
+            if self.capabilities.batch_size > 1 {
                 // Each request is ended separately, or a key probe could join a batch of healthy
                 // events and make them fail too.
                 self.sink.end_batch();

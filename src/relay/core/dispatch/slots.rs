@@ -291,6 +291,11 @@ impl RequestSlots {
         });
     }
 
+    /// When the request of a delivery in flight was started.
+    pub(super) fn started_at(&self, id: DeliveryId) -> Option<Instant> {
+        self.in_flight.get(&id).map(|request| request.started_at)
+    }
+
     /// Empties the queues and frees all slots, after the sink has dropped its requests. The caller
     /// pushes the deliveries again.
     pub(super) fn clear(&mut self, now: Instant) {

@@ -47,6 +47,36 @@ fn send_ready(order: &mut DeliveryQueue<u64>) -> Vec<u64> {
 }
 
 #[test]
+fn an_abandoned_request_holds_its_lane_until_it_is_answered_or_would_have_timed_out() {
+    for is_cancelled in [false, true] {
+        let now = Instant::now();
+        let times_out_at = now + Duration::from_secs(15);
+        let mut order = DeliveryQueue::new(LaneLimit::Fixed(1));
+        let abandoned = order.push(0, LANE, OPEN, now);
+        assert_eq!(send_ready(&mut order), [0]);
+        order.hold_lane(abandoned, times_out_at);
+
+        // The next session reads the event again, and one of another key.
+        order.clear();
+        order.push(0, LANE, OPEN, now);
+        order.push(1, OTHER_LANE, OPEN, now);
+        if is_cancelled {
+            order.reset(Pace::Normal, now);
+        }
+        order.resume_due_lanes(now);
+        assert_eq!(send_ready(&mut order), [1]);
+        assert_eq!(order.next_due(), is_cancelled.then_some(times_out_at));
+
+        order.resume_due_lanes(times_out_at);
+        if !is_cancelled {
+            assert!(send_ready(&mut order).is_empty(), "the sink still has the request");
+            order.release_hold(abandoned, times_out_at);
+        }
+        assert_eq!(send_ready(&mut order), [0]);
+    }
+}
+
+#[test]
 fn a_lane_sends_one_event_until_its_first_ack() {
     let (mut order, now) = slow_start_queue();
     for id in 0..4 {

@@ -11,6 +11,7 @@ use crate::relay::core::context::Context;
 use crate::relay::core::queues::MAX_PROBES_PER_SINK;
 use crate::relay::core::resend_outcomes;
 use crate::relay::core::unsettled::{Origin, Unsettled};
+use crate::sink::Recall;
 
 impl Parker {
     /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination
@@ -111,7 +112,7 @@ impl Parker {
             let can_park = self.has_store() && !self.queues.store.is_full();
             if (is_urgent || crowds_window) && can_park {
                 // `sink.sink` is the broker's client.
-                sink.sink.withdraw_stalled();
+                sink.sink.recall(Recall::Stalled);
             }
 
             // A sink is *saturated* if the window is at least half full, and most of the events in

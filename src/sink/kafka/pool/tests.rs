@@ -15,6 +15,7 @@ use proptest::test_runner::RngSeed;
 use super::assignment::MAX_EXTRA_TOPIC_PRODUCERS;
 use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS_TO_GROW};
 use super::*;
+use crate::sink::SinkUpdate;
 use crate::sink::kafka::partition::{self, lane};
 
 /// What the driver observes when nothing is wrong, no resize is in progress, and the producers need
@@ -61,12 +62,9 @@ struct Model {
     in_flight: VecDeque<Lane>,
     /// The index of the producer that each partition has used since the last reset.
     producers: BTreeMap<Lane, usize>,
-    /// The sequence number of the last update in the sink's mailbox.
-    last_update: u64,
-    /// The sequence number of the last reset update.
-    last_reset_update: u64,
-    /// How many updates the relay has taken.
-    updates_taken: u64,
+    mailbox: Mailbox,
+    /// Whether the mailbox has a reset that the relay has not taken.
+    has_unread_reset: bool,
     /// Whether the pool has declined an event, and the relay has taken no new update since.
     is_relay_waiting: bool,
     /// Whether a replacement has closed the producers, and has not created the new ones yet.
@@ -79,8 +77,9 @@ struct Model {
 impl Model {
     fn with_max_size(max_size: usize) -> Self {
         let now = Instant::now();
+        let mailbox = Mailbox::default();
         Self {
-            pool: Pool::new(max_size, now),
+            pool: Pool::new(max_size, mailbox.clone(), now),
             now,
             observed: HEALTHY,
             connecting: None,
@@ -88,9 +87,8 @@ impl Model {
             event_bytes: SMALL_EVENT_BYTES,
             in_flight: VecDeque::new(),
             producers: BTreeMap::new(),
-            last_update: 0,
-            last_reset_update: 0,
-            updates_taken: 0,
+            mailbox,
+            has_unread_reset: false,
             is_relay_waiting: false,
             are_producers_closed: false,
             sizes: Vec::new(),
@@ -102,16 +100,13 @@ impl Model {
     fn send(&mut self, partition: u32, leader: i32) {
         let topic_index = 0;
         let lane = lane(topic_index, partition);
-        let Some(producer) = self.pool.admit(lane, leader, self.updates_taken) else {
+        let Some(producer) = self.pool.admit(lane, leader) else {
             self.is_relay_waiting = true;
             return;
         };
         // New producers must get no event before the relay has taken the reset update, which
         // restarts its slow start.
-        assert!(
-            !self.are_producers_closed && self.updates_taken >= self.last_reset_update,
-            "sent before the slow start"
-        );
+        assert!(!self.are_producers_closed && !self.has_unread_reset, "sent before the slow start");
         assert!(producer < self.pool.size());
         let first_producer = *self.producers.entry(lane).or_insert(producer);
         assert_eq!(first_producer, producer, "a partition moved");
@@ -122,8 +117,10 @@ impl Model {
     }
 
     fn take_updates(&mut self) {
-        if self.updates_taken != self.last_update {
-            self.updates_taken = self.last_update;
+        let mut updates = Vec::new();
+        self.mailbox.take(&mut updates);
+        if !updates.is_empty() {
+            self.has_unread_reset = false;
             self.is_relay_waiting = false;
         }
     }
@@ -139,13 +136,12 @@ impl Model {
         self.observed.has_connected =
             if self.connecting.is_some() { Some(self.can_connect) } else { None };
         match self.pool.step(self.observed, self.now) {
-            Action::Run(Command::Withdraw) => {
-                self.observed.replacement = Some(Replacement::Withdrawn);
-                self.observed.accepts_events = false;
-            }
-            // The model ignores the other commands, including `Command::WithdrawStalled`.
-            Action::Wait(_) | Action::Run(_) => {}
+            Action::Wait(_) | Action::TimeOutEarly | Action::Stop(_) => {}
             Action::Replace(_) => {
+                if self.mailbox.pending_recall().is_some() {
+                    self.observed.accepts_events = false;
+                    self.mailbox.end_recall();
+                }
                 self.connecting = None;
                 self.are_producers_closed = true;
                 self.observed.replacement = None;
@@ -171,8 +167,7 @@ impl Model {
             }
             Action::Resume => {
                 assert!(self.observed.accepts_events);
-                self.last_update += 1;
-                self.pool.open(self.last_update);
+                self.mailbox.open([SinkUpdate::Room]);
             }
         }
     }
@@ -180,14 +175,16 @@ impl Model {
     /// Starts to use `size` new producers, and reports a reset.
     fn activate(&mut self, size: usize) {
         assert!(self.in_flight.is_empty(), "the reset would duplicate events");
-        self.last_update += 1;
-        self.last_reset_update = self.last_update;
+        self.has_unread_reset = true;
         self.are_producers_closed = false;
         self.producers.clear();
         self.sizes.push(size);
         self.pool.on_created(size, self.now);
+        let reset = SinkUpdate::Reset(Pace::Normal);
         if self.observed.accepts_events {
-            self.pool.open(self.last_update);
+            self.mailbox.open([reset]);
+        } else {
+            self.mailbox.put(reset);
         }
     }
 
@@ -228,15 +225,13 @@ impl Model {
                 let states = [ClusterState::Throttled, ClusterState::Degraded];
                 self.observed.cluster = states[coin_flip];
             }
-            2 => {
-                let commands = [Command::Withdraw, Command::WithdrawStalled];
-                self.pool.submit(commands[coin_flip]);
-            }
+            2 if value < 20 => self.pool.request_early_timeout(),
+            2 => _ = self.mailbox.begin_recall([Recall::Outage, Recall::LostStream][coin_flip]),
             // New producers can connect in about two cases out of three.
             3 => self.can_connect = value > 20,
             // librdkafka's queue is full, so the pool declines events until its next
             // `Action::Resume`.
-            4 => self.pool.on_queue_full(),
+            4 => self.mailbox.close(),
             // Up to three minutes pass, and up to 100 events are acknowledged.
             5 => self.step(u64::from(value) * 3000, 100),
             // Up to 1.2 s pass without an acknowledgement.
@@ -281,7 +276,7 @@ proptest! {
             model.observed.accepts_events = true;
             model.step(100, 0);
             model.take_updates();
-            if !model.is_relay_waiting && model.pool.admit(lane(0, 0), LEADER, model.updates_taken).is_some() {
+            if !model.is_relay_waiting && model.pool.admit(lane(0, 0), LEADER).is_some() {
                 has_resumed = true;
                 break;
             }
@@ -289,10 +284,10 @@ proptest! {
         prop_assert!(has_resumed);
 
         // A stop takes effect at the next step, after which the pool accepts no event.
-        model.pool.submit(Command::Stop(model.now));
-        prop_assert_eq!(model.pool.step(model.observed, model.now), Action::Run(Command::Stop(model.now)));
-        let all_updates_taken = u64::MAX;
-        prop_assert_eq!(model.pool.admit(lane(0, 0), LEADER, all_updates_taken), None);
+        model.pool.request_stop(model.now);
+        prop_assert_eq!(model.pool.step(model.observed, model.now), Action::Stop(model.now));
+        model.take_updates();
+        prop_assert_eq!(model.pool.admit(lane(0, 0), LEADER), None);
     }
 
     #[test]
@@ -482,7 +477,7 @@ fn a_drain_that_progresses_is_abandoned_only_after_a_minute() {
 
 fn model_with_min_size(min_size: usize) -> Model {
     let mut model = Model::with_max_size(8);
-    model.pool = Pool::new(8, model.now).with_min_size(min_size);
+    model.pool = Pool::new(8, model.mailbox.clone(), model.now).with_min_size(min_size);
     model
 }
 
@@ -505,12 +500,14 @@ fn an_abort_withdraws_only_events_that_are_still_in_flight_after_the_poll() {
     for is_acknowledged in [false, true] {
         let mut model = Model::with_max_size(1);
         model.send(0, LEADER);
-        model.pool.request_abort();
+        model.mailbox.begin_recall(Recall::LostStream);
         if is_acknowledged {
             model.pool.on_polled(&[lane(0, 0)], model.now);
         }
         let action = model.pool.step(model.observed, model.now);
-        assert_eq!(action == Action::Run(Command::Withdraw), !is_acknowledged);
+        assert_eq!(action == Action::Replace(Replacement::Withdrawn), !is_acknowledged);
+        // Otherwise the recall lasts until the driver has closed the producers.
+        assert_eq!(model.mailbox.pending_recall().is_none(), is_acknowledged);
     }
 }
 
@@ -518,9 +515,9 @@ fn an_abort_withdraws_only_events_that_are_still_in_flight_after_the_poll() {
 fn a_stop_gives_aborted_events_no_time_to_be_sent() {
     let mut model = Model::with_max_size(1);
     model.send(0, LEADER);
-    model.pool.request_abort();
-    model.pool.submit(Command::Stop(model.now + Duration::from_secs(2)));
-    assert_eq!(model.pool.step(model.observed, model.now), Action::Run(Command::Stop(model.now)));
+    model.mailbox.begin_recall(Recall::LostStream);
+    model.pool.request_stop(model.now + Duration::from_secs(2));
+    assert_eq!(model.pool.step(model.observed, model.now), Action::Stop(model.now));
 }
 
 /// During an outage, the relay withdraws the events in flight to park them. The pool sees the

@@ -92,8 +92,7 @@ struct Model {
     probe: Option<DeliveryId>,
     /// The deliveries that the broker has stored in a queue.
     stored: BTreeSet<DeliveryId>,
-    mailbox: Vec<SinkUpdate>,
-    updates_taken: u64,
+    mailbox: Mailbox,
     batch: Vec<AmqpMessage>,
     next_id: u64,
     /// The deliveries that the relay has enqueued, and for which it has seen neither an outcome
@@ -110,8 +109,15 @@ impl Model {
         let now = Instant::now();
         let settings =
             PublishSettings { max_in_flight: MAX_IN_FLIGHT, confirm_timeout: CONFIRM_TIMEOUT };
+        let mailbox = Mailbox::default();
         Self {
-            state: PublishState::new(settings, LIMITS, Destinations::default(), now),
+            state: PublishState::new(
+                settings,
+                LIMITS,
+                Destinations::default(),
+                mailbox.clone(),
+                now,
+            ),
             is_pipelined,
             lanes: BTreeMap::new(),
             last_published: BTreeMap::new(),
@@ -121,8 +127,7 @@ impl Model {
             published: Vec::new(),
             probe: None,
             stored: BTreeSet::new(),
-            mailbox: Vec::new(),
-            updates_taken: 0,
+            mailbox,
             batch: Vec::new(),
             next_id: 0,
             unsettled: BTreeSet::new(),
@@ -145,17 +150,14 @@ impl Model {
             }
             let mut actions = Vec::new();
             self.state.next_actions(self.now, &mut actions);
-            // The closure returns how many updates the mailbox has received in total.
-            self.state.flush(|updates| {
-                self.mailbox.append(updates);
-                self.updates_taken + self.mailbox.len() as u64
-            });
+            self.state.flush();
             for action in actions {
                 self.carry_out_action(action);
             }
             if matches!(step, Step::Abort) {
                 let has_messages = !self.published.is_empty() || self.probe.is_some();
                 assert!(!has_messages, "the connection still carries an aborted message");
+                assert_eq!(self.mailbox.pending_recall(), None, "a handover would wait in vain");
             }
         }
     }
@@ -164,9 +166,7 @@ impl Model {
     /// apply it.
     fn apply_relay_step(&mut self, step: Step) -> Option<Step> {
         match step {
-            Step::Enqueue(_)
-                if self.state.admit(self.batch.len(), self.updates_taken).is_none() =>
-            {
+            Step::Enqueue(_) if self.state.admit(self.batch.len()).is_none() => {
                 self.awaits_room = true;
             }
             Step::Enqueue(message_number) => {
@@ -188,26 +188,26 @@ impl Model {
                 self.batch.push(AmqpMessage { id, lane, envelope, properties, body: Bytes::new() });
                 self.unsettled.insert(id);
             }
-            Step::Seal => self.state.accept(&mut self.batch, self.updates_taken),
+            Step::Seal => self.state.accept(&mut self.batch),
             Step::TakeUpdates => {
-                self.state.accept(&mut self.batch, self.updates_taken);
-                for update in mem::take(&mut self.mailbox) {
-                    self.updates_taken += 1;
+                self.state.accept(&mut self.batch);
+                let mut updates = Vec::new();
+                self.mailbox.take(&mut updates);
+                for update in updates {
                     self.on_update(update);
                 }
             }
-            Step::Withdraw => {
-                self.batch.clear();
-                self.state.on_command(Command::Withdraw, self.now);
-            }
-            Step::Abort => {
-                self.state.accept(&mut self.batch, self.updates_taken);
-                self.state.on_command(Command::Abort, self.now);
-            }
+            Step::Withdraw => self.recall(Recall::Outage),
+            Step::Abort => self.recall(Recall::LostStream),
             Step::RetryNow => self.state.on_command(Command::RetryNow, self.now),
             other => return Some(other),
         }
         None
+    }
+
+    fn recall(&mut self, reason: Recall) {
+        self.state.accept(&mut self.batch);
+        self.state.on_command(Command::Recall(reason), self.now);
     }
 
     fn on_update(&mut self, update: SinkUpdate) {
@@ -309,7 +309,8 @@ impl Model {
             }
             Action::OpenChannel(_) => self.close(Link::NeedsChannel),
             Action::Connect(_) => self.close(Link::NeedsConnection),
-            Action::Disconnect(_) | Action::Exit => {}
+            Action::Disconnect(_) => self.mailbox.end_recall(),
+            Action::Exit => {}
         }
     }
 
@@ -319,10 +320,7 @@ impl Model {
         assert!(self.unsettled.contains(&id), "{id:?} is published after its reset");
         // A reset that the relay has not taken yet would make it send earlier events again, behind
         // this message.
-        assert!(
-            !self.mailbox.iter().any(|it| matches!(it, SinkUpdate::Reset(_))),
-            "before a reset"
-        );
+        self.mailbox.peek(|it| assert!(!matches!(it, SinkUpdate::Reset(_)), "before a reset"));
         let in_flight = Vec::from_iter(self.published.iter().map(|it| it.id).chain(self.probe));
         assert!(in_flight.len() < MAX_IN_FLIGHT);
         // A message that is in flight but not in `unsettled` was withdrawn. The broker could store

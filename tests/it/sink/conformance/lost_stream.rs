@@ -34,6 +34,25 @@ on_every_sink!(a_socket_retransmits_nothing: kafka, kafka_without_merged_request
 on_every_sink!(a_client_that_retries_is_caught: kafka);
 on_every_sink!(a_connection_that_stays_open_is_caught: rabbitmq);
 on_every_sink!(a_socket_that_lingers_is_caught: kafka, rabbitmq);
+on_every_sink!(a_stop_releases_the_stream_only_after_the_recall: kafka);
+
+/// Kafka's recall runs on another thread, which logs when it has purged the producers.
+async fn a_stop_releases_the_stream_only_after_the_recall(
+    (outbox, broker_proxy, _receiver): Setup,
+) {
+    let mut relay = Relay::streaming(&outbox.settings.clone().with("grace_period", "1s")).await;
+    outbox.insert_many(0..OUTAGE_EVENTS.start).await;
+    outbox.wait_settled_with_parked([]).await;
+    broker_proxy.freeze();
+    outbox.insert_many(OUTAGE_EVENTS).await;
+    relay.wait_status("the events", |it| it["events_received"] == OUTAGE_EVENTS.end).await;
+
+    assert!(relay.terminate().await.success());
+    let log = relay.whole_log();
+    let (before_release, _) = log.split_once("stopped; unacknowledged events").expect(&log);
+    assert!(before_release.contains("replacing the producer"), "{log}");
+    assert!(!log.contains("has not given up its events in time"), "{log}");
+}
 
 async fn a_client_retries_nothing(setup: Setup) {
     assert_eq!(count_late_events(setup, Outage::Hang).await, 0);

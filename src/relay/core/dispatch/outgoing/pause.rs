@@ -13,6 +13,7 @@ use crate::primitives::advice::RESUME;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::pause::{PAUSED_CODE, PausedSink};
+use crate::sink::Recall;
 
 #[derive(Debug)]
 pub(super) struct ActivePause {
@@ -73,11 +74,8 @@ impl SinkDispatcher {
         if self.is_drained() {
             return;
         }
-        if self.is_down() {
-            self.sink.withdraw_all();
-        } else {
-            self.sink.withdraw_stalled();
-        }
+        let reason = if self.is_down() { Recall::Outage } else { Recall::Stalled };
+        self.sink.recall(reason);
     }
 
     /// Records in `status` what has become of the events that this paused sink had in flight when

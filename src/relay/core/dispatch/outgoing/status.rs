@@ -38,9 +38,9 @@ impl SinkDispatcher {
         if self.is_paused() {
             return None;
         }
-        if let Some(broker_quota) = self.sink.throttling()
-            && self.outstanding_count() > 0
+        if self.outstanding_count() > 0
             && !self.is_unreachable()
+            && let Some(broker_quota) = self.sink.status().throttling
         {
             return Some(broker_quota);
         }
@@ -88,13 +88,14 @@ impl SinkDispatcher {
     /// The sink's connection, blocked destinations, delivery count and topic changes. Other fields
     /// keep their defaults.
     pub fn status(&self) -> SinkStatus {
+        let diagnostics = self.sink.status();
         SinkStatus {
             name: self.name.clone(),
             connected: self.mailbox.is_connected(),
             blocked: self.blocked.list(),
             delivered: self.metrics.delivered.get(),
-            changed_topics: self.sink.recently_repartitioned_topics(),
-            recreated_topics: self.sink.recreated_topics(),
+            changed_topics: diagnostics.repartitioned_topics,
+            recreated_topics: diagnostics.recreated_topics,
             ..SinkStatus::default()
         }
     }

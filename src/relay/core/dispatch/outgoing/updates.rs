@@ -87,6 +87,7 @@ impl SinkDispatcher {
         let mut remaining = updates.drain(..);
         while let Some(update) = remaining.next() {
             self.unanswered.on_update(&update);
+            self.release_holds(&update, now.instant);
             let key_failed_before = match &update {
                 SinkUpdate::Outcome(id, outcome) => rest_of_batch
                     .pop_front()
@@ -440,12 +441,33 @@ impl SinkDispatcher {
     pub(super) fn abandon_in_flight(&mut self) {
         let withdrawn = std::mem::take(&mut self.withdrawn);
         for id in self.order.in_flight_ids() {
-            if !withdrawn.contains(&id)
-                && let Some(delivery) = self.order.get(id)
-            {
-                self.in_doubt.add(&delivery.event);
-                self.unanswered.abandon(id, delivery.event.place);
+            if !withdrawn.contains(&id) {
+                self.abandon(id);
             }
+        }
+    }
+
+    /// Stops awaiting the outcome of a delivery, if it is in flight. If it has a request of its
+    /// own, its lane is held, so that the key's next request cannot overtake that one.
+    pub(super) fn abandon(&mut self, id: DeliveryId) {
+        let Some(delivery) = self.order.get(id).filter(|it| it.is_in_flight()) else { return };
+        self.in_doubt.add(&delivery.event);
+        self.unanswered.abandon(id, delivery.event.place);
+        if let Some(started_at) = self.slots.as_ref().and_then(|slots| slots.started_at(id)) {
+            self.order.hold_lane(id, started_at + self.capabilities.request_timeout);
+        }
+    }
+
+    /// Releases the lanes of the abandoned requests that `update` shows to be answered or unsent.
+    fn release_holds(&mut self, update: &SinkUpdate, now: Instant) {
+        match update {
+            SinkUpdate::Outcome(id, _) => self.order.release_hold(*id, now),
+            SinkUpdate::Withdrawn(ids) => {
+                for id in ids {
+                    self.order.release_hold(*id, now);
+                }
+            }
+            _ => {}
         }
     }
 

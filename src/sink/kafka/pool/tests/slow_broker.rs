@@ -12,18 +12,15 @@ use std::{iter, mem};
 use tokio::time::Instant;
 
 use super::{HEALTHY, LEADER, SMALL_EVENT_BYTES};
-use crate::sink::Lane;
 use crate::sink::kafka::MAX_IN_FLIGHT;
 use crate::sink::kafka::partition::lane;
 use crate::sink::kafka::pool::{Action, Observation, Pool};
+use crate::sink::{Lane, Mailbox};
 
 /// One event is committed per tick, which gives 100 events/s.
 const TICK: Duration = Duration::from_millis(10);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 const MAX_POOL_SIZE: usize = 8;
-/// The pool accepts events once the relay has taken as many updates as `Pool::open` names. This
-/// model has no mailbox, so the pool must wait for none.
-const NO_UPDATES: u64 = 0;
 
 /// The undelivered events of one partition. An event is represented by its commit time.
 #[derive(Clone, Default)]
@@ -105,7 +102,7 @@ impl SlowBrokerModel {
     fn new(partitions: usize, write_millis: fn(u64) -> u64) -> Self {
         let now = Instant::now();
         Self {
-            pool: Pool::new(MAX_POOL_SIZE, now),
+            pool: Pool::new(MAX_POOL_SIZE, Mailbox::default(), now),
             now,
             rng_state: 1,
             write_millis,
@@ -143,7 +140,7 @@ impl SlowBrokerModel {
                 && (partition.has_ended_slow_start || partition.unacknowledged == 0)
             {
                 // The pool declines the event during a drain.
-                let Some(producer) = self.pool.admit(lane_of(index), LEADER, NO_UPDATES) else {
+                let Some(producer) = self.pool.admit(lane_of(index), LEADER) else {
                     return;
                 };
                 let producer = &mut self.producers[producer];
@@ -202,7 +199,8 @@ impl SlowBrokerModel {
         self.producers = vec![ModelProducer::default(); size];
         self.sizes.push(size);
         self.pool.on_created(size, self.now);
-        self.pool.open(NO_UPDATES);
+        // This model of the relay needs no updates.
+        self.pool.mailbox.open([]);
     }
 }
 
