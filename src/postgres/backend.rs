@@ -347,7 +347,8 @@ impl Postgres {
             if awaits_reshard {
                 standby::wait_for_handover(context, &self.settings).await?;
             } else if report.lease_holder.is_some() {
-                standby::wait_for_lease(context, &self.settings, slot).await?;
+                let watch = &mut self.standby.lease;
+                standby::wait_for_lease(context, &self.settings, slot, watch).await?;
             } else if is_in_use {
                 // Only this instance knows how far it had read, so it must check for transactions
                 // lost in a failover before it stands by.

@@ -77,6 +77,7 @@ use crate::postgres::store::shards::members::{Members, SetStatus};
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
+use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
 use crate::relay::status::state::RelayStatus;
@@ -348,6 +349,7 @@ impl Monitor {
         let mut slot_sampler = None;
         let mut warned_generation = None;
         loop {
+            sabotage::panic_if_requested("monitor");
             let (session, generation) = connection.get_with_generation().await?;
             if known_generation != Some(generation) {
                 known_generation = Some(generation);

@@ -81,7 +81,6 @@ pub struct Metrics {
     /// advanced.
     pub seconds_since_confirm: Gauge,
     /// Is 1 while this instance is reading the source, and otherwise 0, as on a standby instance.
-    pub active: IntGauge,
     pub source_connected: IntGauge,
     /// Counts reconnects. The label `peer` is `source` or the name of a sink.
     pub reconnects: IntCounterVec,
@@ -252,7 +251,6 @@ impl Metrics {
                 "seconds_since_confirm",
                 "Seconds for which the confirmed position has not advanced although the source has",
             )?,
-            active: int_gauge("active", "1 while this relay is the active one")?,
             source_connected: int_gauge("source_connected", "1 while the source is connected")?,
             alerts: AlertMetrics::new(registry)?,
             cleaning: CleaningMetrics::new(registry)?,

@@ -180,7 +180,7 @@ impl<'a> Core<'a> {
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         // The metrics now show that this instance is reading the source.
-        pipeline.set_active(true);
+        pipeline.set_source_connected(true);
 
         let stores_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
         let mut cx = Context::new(pipeline, start, stores_receipts, now);
@@ -232,7 +232,7 @@ impl<'a> Core<'a> {
                 self.drain(Drain::MakeWay(reason), grace, effects);
             }
             Input::SourceEnded(failure) => {
-                self.cx.pipeline.set_active(false);
+                self.cx.pipeline.set_source_connected(false);
                 self.drain(Drain::SourceLost(failure), LOST_SOURCE_GRACE, effects);
             }
             Input::Disconnect(failure) => self.disconnect(failure),
@@ -534,7 +534,7 @@ impl<'a> Core<'a> {
             effects.status = Some(self.status().snapshot());
         }
         if effects.end.is_some() {
-            self.cx.pipeline.set_active(false);
+            self.cx.pipeline.set_source_connected(false);
         }
         self.abort_unowned_deliveries(effects);
     }

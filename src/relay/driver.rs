@@ -29,6 +29,7 @@ use super::store::{Store, StoreAnswer};
 use crate::config::SinkConfig;
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
+use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 
 /// How long a server that is shutting down may keep streaming before the relay disconnects.
@@ -158,6 +159,7 @@ impl<'a, S: Source> Driver<'a, S> {
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            sabotage::panic_if_requested("relay_driver");
             let wake_at = self.effects.wake_at;
             // The branches are in order of priority: inputs that free memory come before those that
             // take it. `is_connected` means that the session has not lost its source.
@@ -306,6 +308,7 @@ impl<'a, S: Source> Driver<'a, S> {
         }
 
         if let Some(snapshot) = effects.status.take() {
+            self.channels.instances.observe_sinks(&snapshot.sinks, &snapshot.paused);
             self.channels.publisher.update(|status| snapshot.apply_to(status));
         }
     }

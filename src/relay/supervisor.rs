@@ -29,6 +29,7 @@ use tracing::{error, warn};
 use super::backend::{Backend, OpenContext, Opened, Stream};
 use super::control::{RequestReceiver, RequestSender};
 use super::core::Pipeline;
+use super::driver::handover::{REOPEN_PATIENCE, recall_and_wait};
 use super::driver::{Driver, RelayChannels, SessionOutcome};
 use super::instances::{InstanceChannel, TestedFault};
 use super::ownership::{Holder, Ownership};
@@ -205,6 +206,8 @@ impl<B: Backend> Relay<B> {
         let _schema_refresh_task = self.spawn_schema_refresh();
         let result = Box::pin(self.run_sessions(&mut pipeline, stop)).await;
 
+        // A stop can interrupt a reopening, which has left its events in the clients.
+        recall_and_wait(&mut pipeline.dispatch).await;
         for sink in pipeline.dispatch.into_sinks() {
             // The session has waited for acknowledgements; this only closes the connections.
             sink.stop(SINK_CLOSE_TIMEOUT).await;
@@ -297,6 +300,8 @@ impl<B: Backend> Relay<B> {
                 }
             };
 
+            // If this attempt was a reopening, the last session's events are still in the clients.
+            pipeline.dispatch.recall_for_lost_stream();
             let Self { config, publisher, instances, pause_channel, .. } = &*self;
             tokio::select! {
                 () = self.back_off(backoff, &mut attempts, &mut stop) => {}
@@ -400,6 +405,8 @@ impl<B: Backend> Relay<B> {
 
 /// Keeps the ownership and the status current between sessions, until it is cancelled. The previous
 /// ownership and state stand until the backend reports a `holder`.
+///
+/// It also recalls the events of a session that is reopening, if the stream may be lost.
 async fn report_idle(
     pipeline: &mut Pipeline,
     holder: &watch::Sender<Option<Holder>>,
@@ -408,6 +415,7 @@ async fn report_idle(
     instances: &InstanceChannel,
     publisher: &Publisher,
 ) -> Infallible {
+    let idle_since = Instant::now();
     let mut holders = holder.subscribe();
     // A change of the fitness can change the state, although the holder is the same.
     let mut views = instances.subscribe();
@@ -418,6 +426,9 @@ async fn report_idle(
         instances.observe_sinks(&sinks, &pauses);
 
         let holder = holders.borrow_and_update().clone();
+        if matches!(holder, Some(Holder::Instance(_))) || idle_since.elapsed() >= REOPEN_PATIENCE {
+            pipeline.dispatch.recall_for_lost_stream();
+        }
         let state = holder.map(|holder| holder.publish(instances));
         publisher.update(|status| {
             status.ownership = instances.ownership();

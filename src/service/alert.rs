@@ -27,6 +27,7 @@ use super::status::{AlertStatus, History, Moment, Readings, Status};
 use crate::config::{AlertMetric, Config, ReceiverConfig, Severity};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
+use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::status::journal::{Journal, Tone};
 use receiver::{LatestAlerts, has_new_fix};
@@ -90,6 +91,7 @@ async fn run_evaluation_loop(
     let mut ticks = interval(EVALUATION_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        sabotage::panic_if_requested("alert_loop");
         ticks.tick().await;
         let now = Moment::now();
         let readings = Readings {

@@ -6,6 +6,7 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::primitives::failure::Failure;
+use crate::primitives::stderr;
 
 /// The capacity of the request channel. While it is full, reload requests are dropped, because a
 /// queued reload will read the same file.
@@ -43,6 +44,7 @@ pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
             };
             if request == ControlRequest::Stop && is_stopping {
                 warn!("forced shutdown; unconfirmed events will be redelivered at the next start");
+                stderr::flush();
                 std::process::exit(1);
             }
             if request == ControlRequest::Stop {

@@ -175,7 +175,7 @@ pub struct KafkaSink {
     /// A snapshot of the shared topic table. It is refreshed when an event names a new topic.
     topics: Arc<Topics>,
     driver: Thread,
-    /// Completes when the driver's thread ends, with an error if it panicked.
+    /// Completes when the driver's thread ends.
     driver_exit: oneshot::Receiver<()>,
 }
 
@@ -470,9 +470,7 @@ impl SinkClient for KafkaSink {
         Box::pin(async move {
             self.request_stop(Instant::now() + grace);
             let timeout = grace + DRIVER_EXIT_TIMEOUT;
-            if let Ok(Err(_)) = tokio::time::timeout(timeout, &mut self.driver_exit).await {
-                tracing::error!(sink = %self.shared.name, "the sink's thread panicked");
-            }
+            tokio::time::timeout(timeout, &mut self.driver_exit).await.ok();
         })
     }
 }

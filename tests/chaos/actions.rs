@@ -117,7 +117,8 @@ macro_rules! actions {
 /// A change of the total weight, or of the order, changes what every seed draws. To keep the seeds,
 /// give a new action a part of the weight of the one before it.
 pub static ACTIONS: &[Action] = actions![
-    processes::kill 30,
+    processes::kill 22,
+    processes::panic_worker 8,
     processes::freeze 25,
     processes::cut 35,
     processes::stall 25,

@@ -212,6 +212,11 @@ impl Instance {
         Ok(log)
     }
 
+    /// Makes `worker` panic when it next runs. Only a build with the feature `sabotage` obeys.
+    pub fn request_panic(&self, worker: &str) -> Result {
+        Ok(fs::write(self.binary.config.with_extension("panic"), worker)?)
+    }
+
     /// Requests a graceful stop, also from a frozen process, and kills it after 2 s.
     pub fn terminate(mut self) {
         self.process.try_signal(Signal::TERM);
@@ -265,6 +270,7 @@ impl Walk<'_> {
         let mut command = binary.command_with_launcher(launcher(), args);
         command.envs(DUMMY_AWS_ENVIRONMENT);
         command.env("PGPASSFILE", self.log_dir.join("pgpass"));
+        command.env("PGOUTBOX_PANIC_FILE", binary.config.with_extension("panic"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.span_collector.url);
         // Export the spans every 200 ms.
         command.env("OTEL_BSP_SCHEDULE_DELAY", "200");

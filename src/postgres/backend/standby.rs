@@ -73,6 +73,8 @@ struct HolderObservation {
 /// another client.
 #[derive(Debug, Default)]
 pub struct Standby {
+    /// This outlasts a single wait, which can be shorter than a lease.
+    pub lease: lease::LeaseWatch,
     /// The PID of this relay's own walsender, if the relay's last failed session ended because the
     /// walsender did not answer. Such a process can keep the slot, and must not be taken for an
     /// active instance.
@@ -238,6 +240,7 @@ pub async fn wait_for_lease(
     context: OpenContext<'_, PostgresConfig>,
     settings: &Settings,
     slot: &str,
+    watch: &mut lease::LeaseWatch,
 ) -> Result<(), Failure> {
     let wait = StandbyWait::begin(context.config, settings).await?;
     while let Some(session) = wait.session()
@@ -245,6 +248,7 @@ pub async fn wait_for_lease(
     {
         context.holder.send_replace(Some(Holder::Instance(holder)));
         sleep(CHECK_INTERVAL).await;
+        watch.expire_if_unchanged(session, slot).await?;
     }
     Ok(())
 }

@@ -107,9 +107,8 @@ impl Pipeline {
         self.window.reserved_bytes() >= self.limits.window_bytes - self.limits.window_bytes / 8
     }
 
-    /// Sets the metrics that show whether this instance is reading the source.
-    pub(super) fn set_active(&self, is_active: bool) {
-        self.metrics.active.set(is_active.into());
-        self.metrics.source_connected.set(is_active.into());
+    /// Sets the metric that shows whether this instance is reading the source.
+    pub(super) fn set_source_connected(&self, is_connected: bool) {
+        self.metrics.source_connected.set(is_connected.into());
     }
 }

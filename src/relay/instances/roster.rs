@@ -79,8 +79,11 @@ impl InstanceEntry {
         Some(self.faults.as_ref()?.iter().map(id_of).collect())
     }
 
+    /// An entry from the future expires too. The database's clock has then stepped back, and a
+    /// running instance would have written its entry again.
     fn has_expired(&self, now: Timestamp) -> bool {
-        self.renewed_at.is_some_and(|at| now.seconds_since(at) >= ENTRY_LIFETIME.as_secs_f64())
+        let distance = |at: Timestamp| now.seconds_since(at).max(at.seconds_since(now));
+        self.renewed_at.is_some_and(|at| distance(at) >= ENTRY_LIFETIME.as_secs_f64())
     }
 }
 
@@ -275,6 +278,9 @@ mod tests {
         };
         assert_eq!(listed_after(59), ["new", "old"]);
         assert_eq!(listed_after(60), ["old"]);
+        // The database's clock has stepped back.
+        assert_eq!(listed_after(-1), ["new", "old"]);
+        assert_eq!(listed_after(-7200), ["old"]);
     }
 
     #[tokio::test]

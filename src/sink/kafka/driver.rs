@@ -20,6 +20,7 @@ use super::pool::{Action, Observation, Pool};
 use super::producers::Producers;
 use super::replacement::{REPLACEMENT_BACKOFF, Replacer};
 use super::shared::Shared;
+use crate::primitives::sabotage;
 use crate::sink::SinkUpdate;
 
 /// How long a resize waits for the old producers to close.
@@ -72,6 +73,7 @@ impl Driver {
         let size = self.active.lock().pool.size();
         self.shared.metrics.set_producers(size);
         loop {
+            sabotage::panic_if_requested("kafka_driver");
             let next_lookup = self.poll();
             let observed = self.observe();
             let action = self.active.lock().pool.step(observed, Instant::now());

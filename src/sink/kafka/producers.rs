@@ -128,7 +128,7 @@ impl Producers {
             })
         };
 
-        // Connect in parallel. A thread that cannot start, or that panics, counts as a failure.
+        // Connect in parallel. A thread that cannot start counts as a failure.
         let has_connected = thread::scope(|scope| {
             let threads = Vec::from_iter(producers.iter().map(|producer| {
                 thread::Builder::new().spawn_scoped(scope, || reaches_all_leaders(producer))

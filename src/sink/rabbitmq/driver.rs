@@ -19,6 +19,7 @@ use super::link::Link;
 use super::protocol::{Action, BrokerEvent, Command};
 use super::state::PublishState;
 use crate::primitives::metrics::SinkMetrics;
+use crate::primitives::sabotage;
 use crate::sink::Mailbox;
 
 /// A reconnection that takes less than this is not reported as an outage.
@@ -82,6 +83,7 @@ impl Driver {
         let mut actions = Vec::new();
 
         'running: loop {
+            sabotage::panic_if_requested("rabbitmq_driver");
             let stop_deadline = handle.update(|state, now| {
                 for event in events.drain(..) {
                     state.on_event(event, now);

@@ -21,6 +21,7 @@ use super::{BatchEntry, Connection, Connector, Reply};
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::SinkMetrics;
+use crate::primitives::sabotage;
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, SinkUpdate};
 
@@ -98,6 +99,7 @@ impl<C: Connector> RequestDriver<C> {
         let mut closed = pin!(connection.closed());
         let mut updates = Vec::new();
         loop {
+            sabotage::panic_if_requested("request_driver");
             if self.inbox.mailbox.pending_recall().is_some() {
                 self.inbox.mailbox.put_all(updates.drain(..));
                 if events_in_flight > 0 || !self.inbox.is_empty() {

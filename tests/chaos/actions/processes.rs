@@ -34,6 +34,29 @@ pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
+/// Makes a worker of an instance panic, which must end the process. The instance is killed if that
+/// worker does not run soon, as in a standby.
+pub fn panic_worker(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let workers = ["relay_driver", "wal_reader", "wal_guard", "poller", "store_worker", "monitor"];
+    let Some(worker) = walk.pick(&workers) else { return Ok(false) };
+    let indexes = Vec::from_iter(0..walk.relays[relay].instances.len());
+    let Some(index) = walk.pick(&indexes) else { return Ok(false) };
+    // An instance that has already exited stays, so that the walk examines its log.
+    if !walk.relays[relay].instances[index].process.is_running() {
+        return Ok(false);
+    }
+    let mut instance = walk.relays[relay].instances.remove(index);
+    walk.log_detail(format!("{worker} of process {}", instance.number));
+
+    instance.request_panic(worker)?;
+    instance.process.wait_for_exit(1000);
+    let log = instance.log()?;
+    if log.contains("panicked at") && instance.process.wait_for_exit(30_000).is_none() {
+        return Err(format!("the process has survived a panic: {log}").into());
+    }
+    Ok(true)
+}
+
 /// Suspends an instance for a few steps.
 pub fn freeze(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(index) = signal_random_instance(walk, relay, Signal::STOP) else { return Ok(false) };

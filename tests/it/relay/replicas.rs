@@ -10,6 +10,9 @@
 //! | `making_way` | Delivery moves to the instance that can reach a sink |
 //! | `stored_rows` | When the instances write their two shared rows, and when those are deleted |
 //! | `lost_slot` | A relay that stays up without its slot |
+//! | `lease` | A polling lease that ends far in the future |
+//! | `panics` | A panic in any worker leads to a takeover |
+//! | `stalled_log` | A log that nobody reads stops neither delivery nor an exit |
 //!
 //! The instances communicate through two shared rows of `pgoutbox.relay`. One lists the instances,
 //! and the other, the *request row*, holds a request that a standby forwards.
@@ -55,6 +58,11 @@ mod rollout;
 mod making_way;
 mod stored_rows;
 mod lost_slot;
+mod lease;
+#[cfg(feature = "sabotage")]
+mod panics;
+#[cfg(feature = "sabotage")]
+mod stalled_log;
 
 use serde_json::{Value, json};
 use tokio::task::block_in_place;

@@ -32,6 +32,7 @@ use crate::postgres::store::StateOwner;
 use crate::postgres::table::page::PageLimits;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::sabotage;
 
 /// The pause after a round that found rows. It grows with each round that finds none.
 pub(super) const MIN_POLL_PAUSE: Duration = Duration::from_millis(20);
@@ -171,6 +172,7 @@ impl Poller {
     async fn poll_until_failure(&mut self, session: &mut Option<SqlSession>) -> Failure {
         let mut consecutive_failures = 0;
         loop {
+            sabotage::panic_if_requested("poller");
             let result = match &*session {
                 Some(session) => self.step(session).await.inspect(|()| consecutive_failures = 0),
                 None => self.connect().await.map(|new| *session = Some(new)),

@@ -30,6 +30,7 @@ use crate::postgres::store::StateOwner;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
+use crate::primitives::sabotage;
 
 /// How long to wait after a failed connection attempt or query.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -241,6 +242,7 @@ impl Guard {
     /// Gives the tracker the current positions and then `input`, and passes its permit on to the
     /// reader.
     fn step(&mut self, input: Input) {
+        sabotage::panic_if_requested("wal_guard");
         let now = Instant::now();
         let confirmed = self.confirmed.borrow().lsn();
         // The relay sends events only while it has had recent contact with the server, because

@@ -49,6 +49,7 @@ use crate::postgres::source::progress::{Permit, Protocol, StreamState};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::Metrics;
+use crate::primitives::sabotage;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Change};
 
@@ -215,6 +216,7 @@ impl Reader {
         self.read_frames()?;
         let mut is_awaiting_commit = false;
         loop {
+            sabotage::panic_if_requested("wal_reader");
             if let Some(stop) = self.sync_and_check_stop()? {
                 return Ok(stop);
             }

@@ -136,6 +136,7 @@ impl StoreWorker {
 
     /// Waits for the next job or other task. Returns `None` once the session has ended.
     async fn next_task(&mut self, jobs: &mut mpsc::Receiver<StoreJob>) -> Option<Task> {
+        sabotage::panic_if_requested("store_worker");
         let check_at = self.durability.due_at();
         // A check that is due goes first, because another job is always waiting while the relay
         // works off a backlog.

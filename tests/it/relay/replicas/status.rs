@@ -136,10 +136,14 @@ async fn without_a_report_a_standby_does_not_claim_that_nothing_is_parked() {
     assert!(first.relay.terminate().await.success());
 
     // Imitate an active instance that is starting. It holds the lease, but has no entry yet, so
-    // the standby gets no report of its parked events.
+    // the standby gets no report of its parked events. Nobody renews this lease, so a trigger keeps
+    // the standby from ending it.
     let take_lease = "
         UPDATE pgoutbox.relay SET held_by = 'pid 7 on web-1', held_until = now() + interval '1 hour'
-        WHERE slot = current_database()";
+        WHERE slot = current_database();
+        CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER keep BEFORE UPDATE OF held_until ON pgoutbox.relay
+        FOR EACH ROW EXECUTE FUNCTION keep()";
     fixture.database.sql().run(take_lease).await;
     let mut standby = Instance::start(&fixture.settings).await;
     let status = standby.relay.wait_status("a standby", |it| it["state"] == "standby").await;
