@@ -7,13 +7,13 @@
 use serde_json::Value;
 
 use super::{Fixture, Instance, Mode, assert_contains};
-use crate::support::{Proxy, Server, wait_until};
+use crate::support::{Proxy, Server, small_unless_soak, wait_until};
 
 in_both_modes!(
     the_active_instance_makes_way_for_a_standby_that_reaches_its_sink,
     a_standby_that_alone_lacks_a_sink_is_not_ready,
 );
-on_postgres!(a_paused_sink_moves_nothing);
+on_postgres!(a_paused_sink_moves_nothing, a_shared_503_causes_at_most_one_takeover);
 
 const BOTH_REPORT_FAULTS_SQL: &str = "
     SELECT count(*) = 2 FROM pgoutbox.relay, jsonb_each(polled::jsonb) AS entry
@@ -114,6 +114,40 @@ async fn a_paused_sink_moves_nothing(server: Server) {
 
     first.instance.run("pgoutbox resume --sink billing");
     assert_eq!(fixture.wait_for_path_of(1).await, "/second");
+}
+
+/// The receiver passes every sink test, because it accepts connections. It recovers once in
+/// between, so that instances which forget a fault at the first success would move again.
+async fn a_shared_503_causes_at_most_one_takeover(server: Server) {
+    let fixture = Fixture::new(server, Mode::Wal).await;
+    let (mut first, second) = start_hosts(&fixture).await;
+    assert_eq!(fixture.deliver_order(1).await, "/first");
+
+    // A sample takes a second. Even the shorter outage is long enough to make way twice.
+    let samples_per_outage = small_unless_soak(20, 300);
+    for (delayed_order, next_order) in [(2, 3), (4, 5)] {
+        fixture.receiver.set_response_status(503);
+        let earlier_requests = fixture.arrivals().len();
+        fixture.database.insert("order", "a", delayed_order).await;
+        wait_until("a retry", async || {
+            (fixture.arrivals().len() >= earlier_requests + 2).then_some(())
+        })
+        .await;
+        first.instance.wait_for_samples(samples_per_outage).await;
+
+        // An instance that is not ready would block a rollout, or the drain of a node.
+        assert_eq!(first.instance.rollout_probe().await, 200);
+        assert_eq!(second.instance.rollout_probe().await, 200);
+
+        // The orders have one key, so the next one arrives only after the delayed one is accepted.
+        fixture.receiver.set_response_status(200);
+        fixture.deliver_order(next_order).await;
+    }
+
+    let mut senders = Vec::from_iter(fixture.arrivals().into_iter().map(|(_, path)| path));
+    senders.dedup();
+    let takeovers = senders.len() - 1;
+    assert!(takeovers <= 1, "delivery has moved back and forth: {senders:?}");
 }
 
 /// Starts an active instance that delivers to `/first`, and a standby that delivers to `/second`.
