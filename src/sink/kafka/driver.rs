@@ -4,6 +4,7 @@
 //! The monitor's `health` says whether the sink accepts events, at which pace, and whether the
 //! producers must be replaced.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::thread;
@@ -18,8 +19,10 @@ use super::health::{ProducerHealth, Replacement};
 use super::monitor_shell::MonitorShell;
 use super::pool::{Action, Observation, Pool};
 use super::producers::Producers;
+use super::properties;
 use super::replacement::{REPLACEMENT_BACKOFF, Replacer};
 use super::shared::Shared;
+use super::slow_path::SlowPaths;
 use crate::primitives::sabotage;
 use crate::sink::SinkUpdate;
 
@@ -54,12 +57,20 @@ pub(super) struct Driver {
     /// `SinkUpdate::Reset`.
     updates: Vec<SinkUpdate>,
     next_stale_check: Instant,
+    slow_paths: SlowPaths,
+    /// Whether the limit of `slow_paths` has risen above the batch size of the current producers.
+    may_grow_batches: bool,
 }
 
 impl Driver {
     pub(super) fn new(shared: Arc<Shared>, active: Arc<Mutex<ActivePool>>) -> Self {
         Self {
             monitor: MonitorShell::new(Arc::clone(&shared)),
+            slow_paths: SlowPaths::new(
+                properties::socket_timeout(&shared.client_properties),
+                properties::batch_size(&shared.client_properties),
+            ),
+            may_grow_batches: false,
             shared,
             active,
             next: None,
@@ -109,6 +120,7 @@ impl Driver {
         self.active.lock().pool.on_polled(&acknowledged, Instant::now());
         self.monitor.observe(&producers);
         self.check_for_stale_batches(&producers);
+        self.check_for_slow_paths(&producers);
 
         // A topic must not be retired between the relay's check that it is open and the moment when
         // its event counts as in flight. The relay holds this lock throughout that time.
@@ -127,6 +139,56 @@ impl Driver {
         if producers.has_stale_batches() {
             self.monitor.health().request_replacement(Replacement::Planned);
         }
+    }
+
+    /// Gives the producers' statistics to `slow_paths`, and asks for new producers if its limit has
+    /// changed.
+    fn check_for_slow_paths(&mut self, producers: &Producers) {
+        let all_totals = producers.take_totals();
+        if all_totals.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        let is_throttled = self.monitor.health().is_throttled(now);
+        let old_limit = self.slow_paths.limit();
+        for (connection, totals) in all_totals {
+            self.slow_paths.observe(connection, totals, producers.batch_size, is_throttled, now);
+        }
+        if old_limit.is_some() {
+            let leaders = self.leaders();
+            self.slow_paths.retain_leaders(|broker| leaders.contains(&broker));
+        }
+        if self.slow_paths.limit() == old_limit {
+            return;
+        }
+
+        let bytes = self.batch_size();
+        self.may_grow_batches = bytes > producers.batch_size;
+        if bytes < producers.batch_size {
+            info!(
+                sink = %self.shared.name, bytes,
+                "lowering the batch size, because requests time out although the broker is reachable"
+            );
+            // A resize would wait for the very requests that cannot get through.
+            self.monitor.health().request_replacement(Replacement::TimedOut);
+        } else if self.may_grow_batches {
+            info!(sink = %self.shared.name, bytes, "raising the batch size again");
+        }
+    }
+
+    /// Returns the IDs of the brokers that lead a partition of a known topic.
+    fn leaders(&self) -> BTreeSet<i32> {
+        let mut leaders = BTreeSet::new();
+        for topic in &self.shared.topics().list {
+            leaders.extend(topic.lock().tracker.leaders.values().copied());
+        }
+        leaders
+    }
+
+    /// Returns the batch size for new producers, which suits every topic and every path.
+    fn batch_size(&self) -> u32 {
+        let max = Producers::max_batch_size(&self.shared);
+        self.slow_paths.limit().map_or(max, |limit| limit.min(max))
     }
 
     /// Collects the inputs for the pool's next decision.
@@ -154,7 +216,9 @@ impl Driver {
             active_topics: topics,
             // The monitor asks for new producers if most topics are retired, because librdkafka
             // never frees a topic that a producer has used.
-            needs_renewal: is_outdated || self.monitor.needs_new_producers(),
+            needs_renewal: is_outdated
+                || self.may_grow_batches
+                || self.monitor.needs_new_producers(),
             has_connected: self.has_connected(),
         }
     }
@@ -199,7 +263,8 @@ impl Driver {
     /// blocked until its next acknowledgement.
     fn create_producers(&mut self, size: usize) {
         let suspects = self.shared.suspects.lock().len();
-        let created = Producers::new(&self.shared, size, ProducerHealth::pace_for(suspects));
+        let pace = ProducerHealth::pace_for(suspects);
+        let created = Producers::with_batch_size(&self.shared, size, pace, self.batch_size());
         // Isolation begins only now. A slow creation could otherwise make it time out before any
         // suspect is sent, and the same request would be rejected again and again.
         self.monitor.health().on_replaced(suspects, Instant::now());
@@ -219,10 +284,7 @@ impl Driver {
     fn begin_resize(&mut self, size: usize) {
         let (sender, result) = sync_channel(1);
         self.next = Some(NextProducers::Connecting(result));
-        // The new producers keep the current `batch.size`, because a larger one could exceed the
-        // size limit of a topic that opens while they connect. That limit is checked only against
-        // the current value.
-        let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
+        let batch_size = self.batch_size();
         let shared = Arc::clone(&self.shared);
         let driver = thread::current();
         // Any failure drops the sender, which `has_connected` detects.
@@ -237,10 +299,15 @@ impl Driver {
     /// Switches to the connected producers. `pause` is how long the pool has been closed for this
     /// resize, and is only logged.
     fn finish_resize(&mut self, pause: Duration) {
-        let Some(NextProducers::Connected(producers)) = self.next.take() else {
-            // There is nothing to switch to, so fall back to a replacement.
-            self.monitor.health().request_replacement(Replacement::Planned);
-            return;
+        let producers = match self.next.take() {
+            // A topic with a lower size limit may have opened while the producers connected.
+            Some(NextProducers::Connected(it)) if it.batch_size <= self.batch_size() => it,
+            unusable => {
+                // There is nothing to switch to, so fall back to a replacement.
+                close_in_background(unusable);
+                self.monitor.health().request_replacement(Replacement::Planned);
+                return;
+            }
         };
 
         let from = self.active.lock().pool.size();
@@ -261,6 +328,9 @@ impl Driver {
     /// flight, so any new event that it sent would overtake them.
     fn activate(&mut self, producers: Producers) {
         self.monitor.on_producers_created();
+        self.slow_paths.on_producers_created();
+        // The limit may have risen again while the producers of a resize connected.
+        self.may_grow_batches &= producers.batch_size < self.batch_size();
         self.updates.push(SinkUpdate::Reset(self.monitor.health().pace()));
         // These updates make the relay reconsider the events that wait in closed lanes.
         // They must follow the reset, which first returns the events in flight to their lanes.

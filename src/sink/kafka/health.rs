@@ -51,7 +51,8 @@ const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) enum Replacement {
     /// A delivery failed, or the producer did.
     Failed,
-    /// A leader has neither acknowledged nor throttled anything for too long.
+    /// A leader has neither acknowledged nor throttled anything for too long, or the requests are
+    /// too large to reach it in time.
     TimedOut,
     /// The producer reaches no broker, although another client does.
     Disconnected,

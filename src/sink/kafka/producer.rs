@@ -27,7 +27,7 @@ use super::failures::FailedDelivery;
 use super::login::LatestLogin;
 use super::pipelining::{PartitionPipelines, ReportVerdict, UNKNOWN_OFFSET};
 use super::shared::Shared;
-use super::throttle::throttle_times;
+use super::statistics::{self, BrokerStatistics};
 use super::{error, failures, merging, partition, size, sockets};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -46,6 +46,8 @@ pub(super) struct Callbacks {
     deliveries: Arc<Deliveries>,
     /// Receives the latest token or password. It is `None` if the credentials do not rotate.
     login: Option<Mutex<watch::Receiver<LatestLogin>>>,
+    /// The latest statistics, until the driver takes them.
+    statistics: Mutex<Vec<BrokerStatistics>>,
 }
 
 /// The delivery results and errors that the callbacks of a pool's producers have collected for the
@@ -91,6 +93,7 @@ pub(super) fn create(
         shared: Arc::clone(shared),
         deliveries: Arc::clone(deliveries),
         login: shared.login.as_ref().map(|login| Mutex::new(login.subscribe())),
+        statistics: Mutex::default(),
     };
     let bootstrap_servers = sockets::take_bootstrap_servers(&mut properties);
     let producer = Producer::from_config_and_context(&properties, callbacks)
@@ -112,6 +115,11 @@ pub(super) fn refresh_credentials(producer: &Producer) {
     if login.has_changed().is_ok_and(|is_new| is_new) {
         login.borrow_and_update().apply_to(producer.client());
     }
+}
+
+/// Returns the producer's latest statistics, or none if they have not changed since the last call.
+pub(super) fn take_statistics(producer: &Producer) -> Vec<BrokerStatistics> {
+    std::mem::take(&mut *producer.context().statistics.lock())
 }
 
 /// Runs the pending callbacks.
@@ -267,10 +275,13 @@ impl ClientContext for Callbacks {
         }
     }
 
-    /// Extracts from librdkafka's JSON statistics how long each broker has throttled the producer,
-    /// which reveals a quota.
-    fn stats_raw(&self, statistics: &[u8]) {
-        self.shared.throttle_times.lock().extend(throttle_times(statistics));
+    /// Keeps librdkafka's JSON statistics for the driver, and records how long each broker has
+    /// throttled the producer, which reveals a quota.
+    fn stats_raw(&self, json: &[u8]) {
+        let brokers = statistics::parse(json);
+        let delays = brokers.iter().filter_map(|it| Some((it.id, it.throttle_time()?)));
+        self.shared.throttle_times.lock().extend(delays);
+        *self.statistics.lock() = brokers;
     }
 
     fn error(&self, error: KafkaError, reason: &str) {

@@ -17,6 +17,7 @@ use super::client_limits::ClientLimits;
 use super::merging::IS_PATCHED;
 use super::producer::{self, Deliveries, Producer};
 use super::shared::Shared;
+use super::slow_path::{Connection, Totals};
 use super::{properties, sockets};
 use crate::primitives::failure::Failure;
 use crate::sink::{Lane, Pace};
@@ -58,15 +59,15 @@ pub(super) struct Producers {
 impl Producers {
     /// Creates `count` producers, with a batch size that every known topic accepts.
     pub(super) fn new(shared: &Arc<Shared>, count: usize, pace: Pace) -> Result<Self, Failure> {
-        Self::with_batch_size(
-            shared,
-            count,
-            pace,
-            shared.topics().batch_size(properties::batch_size(&shared.client_properties)),
-        )
+        Self::with_batch_size(shared, count, pace, Self::max_batch_size(shared))
     }
 
-    fn with_batch_size(
+    /// Returns the configured `batch.size`, or less if a known topic has a lower limit.
+    pub(super) fn max_batch_size(shared: &Shared) -> u32 {
+        shared.topics().batch_size(properties::batch_size(&shared.client_properties))
+    }
+
+    pub(super) fn with_batch_size(
         shared: &Arc<Shared>,
         count: usize,
         pace: Pace,
@@ -168,6 +169,19 @@ impl Producers {
 
     pub(super) fn fatal_error(&self) -> Option<(Code, String)> {
         self.iter().find_map(|it| it.client().fatal_error())
+    }
+
+    /// Returns the totals of the connections whose producer has new statistics.
+    pub(super) fn take_totals(&self) -> Vec<(Connection, Totals)> {
+        let mut all = Vec::new();
+        for (index, producer) in self.iter().enumerate() {
+            // A connection to a bootstrap server carries no events.
+            for broker in producer::take_statistics(producer).iter().filter(|it| it.id >= 0) {
+                let totals = Totals { sent_bytes: broker.sent_bytes, timeouts: broker.timeouts };
+                all.push((Connection { producer: index, broker: broker.id }, totals));
+            }
+        }
+        all
     }
 
     /// Runs the callbacks, and reports the acknowledged events. It then sends the buffered events

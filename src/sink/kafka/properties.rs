@@ -24,7 +24,7 @@ const DEFAULT_SOCKET_TIMEOUT_MS: u32 = 18_000;
 
 /// How many requests can be pending on a connection: five in flight, and one waiting in the client.
 /// A broker answers them one at a time, and may take `request.timeout.ms` for each.
-const MAX_PENDING_REQUESTS: u32 = 6;
+pub(super) const MAX_PENDING_REQUESTS: u32 = 6;
 
 /// Azure Event Hubs requires a `request.timeout.ms` above 20 s, and recommends 30 to 60 s.
 const EVENT_HUBS_REQUEST_TIMEOUT_MS: u32 = 30_000;

@@ -1,12 +1,10 @@
-//! Reads the brokers' throttle times from librdkafka's statistics. rdkafka does not expose the
-//! callback for them.
+//! Keeps the brokers' throttle times, which come from librdkafka's statistics. rdkafka does not
+//! expose the callback for them.
 //!
 //! The times distinguish a quota from a hanging broker.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
-use serde::Deserialize;
 use tokio::time::Instant;
 
 /// How long [`ThrottleTimes::describe`] reports a quota after a write was rejected for exceeding
@@ -63,32 +61,6 @@ impl ThrottleTimes {
             None
         }
     }
-}
-
-/// The part of librdkafka's JSON statistics that holds the throttle times.
-#[derive(Default, Deserialize)]
-struct ClientStatistics {
-    /// The statistics of each broker, by librdkafka's name for it.
-    brokers: HashMap<String, BrokerStatistics>,
-}
-
-#[derive(Deserialize)]
-struct BrokerStatistics {
-    nodeid: i32,
-    throttle: ThrottleMillis,
-}
-
-#[derive(Deserialize)]
-struct ThrottleMillis {
-    max: u32,
-}
-
-/// Returns the ID and the longest delay of each broker that has throttled since the previous
-/// statistics.
-pub(super) fn throttle_times(statistics: &[u8]) -> impl Iterator<Item = (i32, Duration)> {
-    let ClientStatistics { brokers } = serde_json::from_slice(statistics).unwrap_or_default();
-    let throttled = brokers.into_values().filter(|it| it.throttle.max > 0);
-    throttled.map(|it| (it.nodeid, Duration::from_millis(it.throttle.max.into())))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub(crate) use self::damage::ResponseDamage;
 use self::produce::{Batch, ProduceRequest, ProduceResponse, TopicPartition, Version};
@@ -59,6 +59,9 @@ pub(crate) struct KafkaFaults {
     pub(crate) max_produce_version: Option<i16>,
     /// The shortest time between a Produce request and its response.
     pub(crate) produce_latency: Duration,
+    /// Each connection carries requests at this rate. One that the client gives up on meanwhile
+    /// never reaches the broker.
+    pub(crate) request_bytes_per_second: Option<u32>,
     /// The broker sees each producer under a new ID, so it has no state for it and accepts any
     /// first sequence number.
     pub(crate) has_forgotten_producers: bool,
@@ -291,6 +294,12 @@ impl ProxyState {
     ) -> io::Result<()> {
         loop {
             let mut request = wire::read_frame(&mut client).await?;
+            let rate = self.faults.lock().request_bytes_per_second;
+            if let Some(rate) = rate {
+                sleep(Duration::from_secs(request.len() as u64) / rate).await;
+                // This fails if the client has reset the connection.
+                client.peer_addr()?;
+            }
             let is_login = wire::api_key(&request) == wire::SASL_HANDSHAKE;
             if is_login && self.faults.lock().interrupts_logins {
                 return Err(io::ErrorKind::ConnectionAborted.into());

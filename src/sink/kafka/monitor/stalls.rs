@@ -279,7 +279,10 @@ impl TopicMonitor {
 fn no_progress_failure(topic: &str) -> Failure {
     let message = format!(
         "topic `{topic}` is not acknowledging events although it has leaders and enough \
-         in-sync replicas: a broker may be unresponsive"
+         in-sync replicas: a broker may be unresponsive, or the path to it very slow"
     );
-    Failure::transient(message).code(NO_PROGRESS)
+    let fix = "check the topic's leaders and the network path to them. On a slow path, the relay \
+               sends smaller requests after two timeouts. If a single event takes longer than \
+               `socket.timeout.ms` to send, raise that in the sink's `properties`";
+    Failure::transient(message).code(NO_PROGRESS).fix(fix)
 }
