@@ -26,6 +26,7 @@
 //! | [`parked`] | The types in which the core, the stores and the commands exchange parked events |
 //! | [`receipt`] | Packs receipts into the batches in which they are stored |
 //! | [`control`] | Carries an operator's requests, such as to retry or skip parked events, to the running session |
+//! | `lasting` | The state that outlasts a reload, which each [`Relay`] borrows |
 //! | `stop` | The signal with which the process stops a relay, on shutdown or before a reload |
 //! | `sink_test` | Tests the sinks, so that instances can compare their faults |
 
@@ -41,10 +42,12 @@ pub mod store;
 pub mod resend;
 pub mod backend;
 pub mod core;
+mod lasting;
 mod stop;
 mod driver;
 mod sink_test;
 mod supervisor;
 
+pub use lasting::{LastingState, LeaseOwner};
 pub use stop::{StopRequest, StopSignal};
 pub use supervisor::{Options, Relay};

@@ -68,7 +68,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::RoutedEvent;
 pub use broker_wait::BrokerWait;
 pub use fault::SinkFault;
-pub use kafka::ClusterIdentity;
+pub use kafka::{ClusterIdentity, TopicLosses};
 pub use mailbox::Mailbox;
 
 /// The error code of a message that RabbitMQ returned because no queue is bound for it. The failure

@@ -26,6 +26,7 @@ use super::store::registry::TopicStart;
 use crate::config::{CassandraConfig, Config};
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
+use crate::relay::LeaseOwner;
 use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
 };
@@ -36,16 +37,12 @@ use crate::relay::source::Source as _;
 /// How often to check a lease or lock that another process holds.
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// The owner ID with which this process last tried to take a lease. If the lease still has that
-/// owner, the process can take it again without waiting for it to expire. This is a static,
-/// because a reload replaces the backend.
-static LAST_OWNER: parking_lot::Mutex<Option<String>> = parking_lot::Mutex::new(None);
-
 #[derive(Debug)]
 pub struct Cassandra {
     pub config: CassandraConfig,
     /// Lets retention find out whether it may delete rows.
     pub latest_lease: LatestLease,
+    last_owner: LeaseOwner,
     /// Detects that another instance has stopped renewing the lease.
     expiry: LeaseExpiry,
     /// Identifies the locks that this process has taken. It is kept across sessions.
@@ -136,10 +133,11 @@ impl Backend for Cassandra {
 
 impl Cassandra {
     /// Creates the backend without connecting to the cluster.
-    pub fn new(config: &CassandraConfig) -> Self {
+    pub fn new(config: &CassandraConfig, last_owner: LeaseOwner) -> Self {
         Self {
             config: config.clone(),
             latest_lease: LatestLease::default(),
+            last_owner,
             expiry: LeaseExpiry::default(),
             locks: OwnLocks::default(),
         }
@@ -155,10 +153,10 @@ impl Cassandra {
             let row = connected.read_lease(&connected.own_state()).await?;
             // The lease can be taken if it is released or expired, or if it still belongs to this
             // process.
-            let is_own = row.owner == *LAST_OWNER.lock();
+            let is_own = row.owner == self.last_owner.get();
             if self.expiry.is_free(&row) || is_own {
                 let mut lease = Lease::for_takeover(connected.own_state(), &row);
-                *LAST_OWNER.lock() = lease.owner().map(str::to_owned);
+                self.last_owner.set(lease.owner());
                 // The field `lease` is how long the lease lasts.
                 let progress = Progress { lease: self.config.lease, ..row.progress };
                 match lease.save(&progress).await {

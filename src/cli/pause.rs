@@ -176,7 +176,9 @@ fn in_doubt_warning(statuses: &[StatusSnapshot], sink: &str) -> Option<String> {
 /// Whether `relay` has lost its session, and does not know yet that `sink` is paused. The command
 /// does not wait for such a relay, whose status does not count the sink's events in doubt.
 fn has_missed_pause(relay: &RelayStatus, sink: &str) -> bool {
+    // A relay has the default state just after a reload, whatever has happened before that.
     let has_lost_session = relay.reconnects > 0
+        && relay.state != State::default()
         && matches!(relay.state, State::Starting { .. } | State::Halted { .. });
     has_lost_session && !relay.is_paused(sink)
 }
@@ -203,7 +205,7 @@ fn seconds_until_parking_fills(status: &StatusSnapshot) -> Option<f64> {
     }
     // Dead events take up room too.
     let room = relay.parked.max_events.saturating_sub(relay.parked.events + relay.parked.dead);
-    Some(status.uptime_seconds * room as f64 / delivered as f64)
+    Some(status.process_uptime_seconds() * room as f64 / delivered as f64)
 }
 
 /// Returns the status of each shard that answers on its configured address.
@@ -226,8 +228,12 @@ mod tests {
 
     #[test]
     fn only_a_relay_that_has_lost_its_session_can_miss_a_pause() {
-        // The default state is `Starting`, which means a lost session only after a reconnect.
-        let mut relay = RelayStatus::default();
+        let reloaded = RelayStatus { reconnects: 1, ..RelayStatus::default() };
+        assert!(!has_missed_pause(&reloaded, "billing"));
+
+        // `Starting` means a lost session only after a reconnect.
+        let state = State::Starting { reason: "connection refused".to_owned() };
+        let mut relay = RelayStatus { state, ..RelayStatus::default() };
         assert!(!has_missed_pause(&relay, "billing"));
         relay.reconnects = 1;
         assert!(has_missed_pause(&relay, "billing"));

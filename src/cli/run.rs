@@ -8,6 +8,7 @@
 use std::io;
 use std::pin::pin;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
@@ -25,7 +26,7 @@ use crate::config::{Config, Secret};
 use crate::primitives::advice;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::stderr::{self, Stderr};
-use crate::relay::{Options, Relay};
+use crate::relay::{LastingState, Options, Relay};
 use crate::service::backend::AnyBackend;
 use crate::service::http;
 use crate::service::process::Service;
@@ -238,8 +239,9 @@ async fn run_relay(
             trial_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     }
 
-    let backend = AnyBackend::new(config, &options.instances)?;
-    let relay = Relay::new(config.clone(), backend, options)?;
+    let lasting = Arc::new(LastingState::default());
+    let backend = AnyBackend::new(config, &lasting)?;
+    let relay = Relay::new(config.clone(), backend, lasting, options)?;
     let service = Service::start(&relay, trial_listener).await?;
     let can_reload = config.file.is_some();
     let mut control_requests = signals::listen(can_reload)?;

@@ -1,12 +1,13 @@
 //! Defines the Prometheus metrics that the relay updates as it works. The gauges that are derived
 //! from the relay's status are defined in `service::status`. No other module defines metrics.
 //!
-//! Each relay has one [`Metrics`] with its own registry, so two relays can exist in one process.
-//! Every series has the label `relay`. The series of the hot path are looked up once at startup, so
-//! that it only has to increment them.
+//! The relay of each configuration has one [`Metrics`] with its own registry and gauges, but adds
+//! to [`Counters`] that outlast it. Every series has the label `relay`. The series of the hot path
+//! are looked up once at startup, so that it only has to increment them.
 //!
 //! - `alerts` has the metrics of the alerts that the relay sends.
 //! - `cleaning` has the metrics of retention.
+//! - `counters` keeps the counters and histograms across reloads.
 //! - `delays` estimates percentiles of the delivery latency, so that they can be shown without a
 //!   Prometheus server.
 //! - `families` lists all registered metrics, for the tests of dashboards, alert rules and
@@ -14,6 +15,7 @@
 
 mod alerts;
 mod cleaning;
+mod counters;
 mod delays;
 #[cfg(feature = "internals")]
 pub mod families;
@@ -22,8 +24,10 @@ use std::collections::HashMap;
 
 pub use alerts::AlertMetrics;
 pub use cleaning::CleaningMetrics;
+pub use counters::Counters;
 pub use delays::LatencyHistogram;
 use prometheus::core::Collector;
+use prometheus::proto::{Metric, MetricFamily};
 use prometheus::{
     Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     Opts, Registry, TextEncoder,
@@ -85,10 +89,12 @@ pub struct Metrics {
     /// Counts reconnects. The label `peer` is `source` or the name of a sink.
     pub reconnects: IntCounterVec,
     pub alerts: AlertMetrics,
-    /// Counts configuration reloads. The label `outcome` is `applied` or `refused`.
-    pub reloads: IntCounterVec,
+    pub reloads_applied: IntCounter,
+    pub reloads_refused: IntCounter,
     pub cleaning: CleaningMetrics,
     pub spans: SpanMetrics,
+    /// Counts acknowledged events, with the label `sink`.
+    delivered: IntCounterVec,
     /// Counts failed deliveries, with the labels `sink` and `reason`.
     failed: IntCounterVec,
     /// The metrics of each sink, by the sink's name.
@@ -158,11 +164,13 @@ impl Metrics {
         sinks: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, prometheus::Error> {
         let shard = None;
-        Self::with_shard(relay, shard, sinks)
+        Self::with_counters(&Counters::default(), relay, shard, sinks)
     }
 
-    /// Like [`Metrics::new`], but also labels every series with the index `shard`, if it is given.
-    pub fn with_shard<'a>(
+    /// Like [`Metrics::new`], but continues `counters`, and also labels every series with the index
+    /// `shard`, if it is given.
+    pub fn with_counters<'a>(
+        counters: &Counters,
         relay: &str,
         shard: Option<String>,
         sinks: impl IntoIterator<Item = &'a str>,
@@ -173,13 +181,14 @@ impl Metrics {
         }
         let registry = &new_registry(&labels)?;
 
-        let counter = |name: &str, help: &str| register(registry, IntCounter::new(name, help)?);
+        let counter =
+            |name: &str, help: &str| counters.register(registry, IntCounter::new(name, help)?);
         let counter_vec = |name: &str, help: &str, labels: &[&str]| {
-            register(registry, IntCounterVec::new(Opts::new(name, help), labels)?)
+            counters.register(registry, IntCounterVec::new(Opts::new(name, help), labels)?)
         };
         let latency_histogram = |name: &str, help: &str| {
             let options = HistogramOpts::new(name, help).buckets(LATENCY_BOUNDS_SECONDS.to_vec());
-            register(registry, HistogramVec::new(options, &["sink"])?)
+            counters.register(registry, HistogramVec::new(options, &["sink"])?)
         };
         let gauge = |name: &str, help: &str| register(registry, Gauge::new(name, help)?);
         let int_gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help)?);
@@ -197,6 +206,7 @@ impl Metrics {
             "Latency from the row's created_at to broker acknowledgement",
         )?;
         let reconnects = counter_vec("reconnects_total", "Reconnects", &["peer"])?;
+        let reloads = counter_vec("reloads_total", "Configuration reloads", &["outcome"])?;
         let producers = register(
             registry,
             GaugeVec::new(Opts::new("kafka_producers", "Producers in the pool"), &["sink"])?,
@@ -252,15 +262,17 @@ impl Metrics {
                 "Seconds for which the confirmed position has not advanced although the source has",
             )?,
             source_connected: int_gauge("source_connected", "1 while the source is connected")?,
-            alerts: AlertMetrics::new(registry)?,
-            cleaning: CleaningMetrics::new(registry)?,
+            alerts: AlertMetrics::new(registry, counters)?,
+            cleaning: CleaningMetrics::new(registry, counters)?,
             spans: SpanMetrics(counter_vec(
                 "spans_total",
                 "Sampled OpenTelemetry spans",
                 &["outcome"],
             )?),
-            reloads: counter_vec("reloads_total", "Configuration reloads", &["outcome"])?,
+            reloads_applied: reloads.with_label_values(&["applied"]),
+            reloads_refused: reloads.with_label_values(&["refused"]),
             reconnects,
+            delivered,
             failed,
             registry: registry.clone(),
         })
@@ -273,12 +285,20 @@ impl Metrics {
         self.failed.with_label_values(&["", reason]).inc();
     }
 
-    /// Returns the number of failed deliveries since the relay started, for each sink and reason
+    /// Returns how many events all sinks have delivered, including the sinks that a reload has
+    /// removed. So it never decreases.
+    pub fn total_delivered(&self) -> u64 {
+        let families = self.delivered.collect();
+        let series = families.iter().flat_map(MetricFamily::get_metric);
+        series.map(|series| series.get_counter().get_value()).sum::<f64>() as u64
+    }
+
+    /// Returns the number of failed deliveries since the process started, for each sink and reason
     /// that has had any.
     pub fn failures(&self) -> Vec<FailureCount> {
         let families = self.failed.collect();
-        let series = families.iter().flat_map(prometheus::proto::MetricFamily::get_metric);
-        let to_failure_count = |series: &prometheus::proto::Metric| {
+        let series = families.iter().flat_map(MetricFamily::get_metric);
+        let to_failure_count = |series: &Metric| {
             let label = |name: &str| {
                 let label = series.get_label().iter().find(|label| label.name() == name);
                 label.map_or_else(String::new, |label| label.value().to_owned())
@@ -314,8 +334,28 @@ impl Metrics {
         )?;
         register(&scrape_registry, dropped_lines)?.inc_by(stderr::dropped_lines());
 
-        let families = [self.registry.gather(), scrape_registry.gather()].concat();
+        let mut families = self.registry.gather();
+        for family in &mut families {
+            family.mut_metric().retain(|series| !self.is_of_other_sink(series));
+        }
+        // The encoder refuses a family without series.
+        families.retain(|family| !family.get_metric().is_empty());
+        families.extend(scrape_registry.gather());
         TextEncoder::new().encode_to_string(&families)
+    }
+
+    /// Whether `series` belongs to a sink that this configuration lacks. The counters also have the
+    /// sinks of earlier configurations, and those of a reload that is being prepared or was
+    /// refused.
+    fn is_of_other_sink(&self, series: &Metric) -> bool {
+        series.get_label().iter().any(|label| {
+            let names_sink = match label.name() {
+                "sink" => !label.value().is_empty(),
+                "peer" => label.value() != "source",
+                _ => false,
+            };
+            names_sink && !self.sinks.contains_key(label.value())
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs one relay from start to stop: starts the sinks, then opens the backend and runs sessions
-//! with backoff between them. The service creates a new [`Relay`] at startup and for each reload.
+//! with backoff between them. The service creates a new [`Relay`] at startup and for each reload,
+//! and lends it the [`LastingState`].
 //!
 //! Before the first session, a failure that needs an operator ends the process. Afterwards it halts
 //! the relay, which keeps retrying and resumes automatically once the cause is fixed.
@@ -32,6 +33,7 @@ use super::core::Pipeline;
 use super::driver::handover::{REOPEN_PATIENCE, recall_and_wait};
 use super::driver::{Driver, RelayChannels, SessionOutcome};
 use super::instances::{InstanceChannel, TestedFault};
+use super::lasting::LastingState;
 use super::ownership::{Holder, Ownership};
 use super::pause::PauseChannel;
 use super::sink_test;
@@ -47,6 +49,7 @@ use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::{Metrics, SinkMetrics};
 use crate::primitives::sabotage;
 use crate::primitives::span::SpanQueue;
+use crate::primitives::timestamp::Timestamp;
 use crate::sink::{Mailbox, Sink};
 
 /// Backoff after a transient failure and in standby. Short, because it delays recovery from a
@@ -64,15 +67,11 @@ const SINK_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings of a run that are not in its configuration.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// Whether the relay replaces a running one. A failure at startup then halts it instead of
     /// ending the process.
     pub is_reload: bool,
-    /// The web UI's history, which is carried over from earlier relays in this process.
-    pub journal: Journal,
-    /// What this process knows of the relay's instances. The backend must have the same channel.
-    pub instances: InstanceChannel,
     /// Whether a failure at startup that `pgoutbox recover` repairs halts the relay instead of
     /// ending the process. Its alerts then fire, and its container stays up for that command.
     pub awaits_recovery: bool,
@@ -83,12 +82,14 @@ pub struct Options {
 pub struct Relay<B> {
     pub config: Config,
     pub backend: B,
+    /// What outlasts this relay. `journal`, `publisher` and `instances` are handles to its parts,
+    /// and `metrics` adds to its counters.
+    pub lasting: Arc<LastingState>,
     pub metrics: Arc<Metrics>,
     /// The heartbeat that shows that the relay is not stuck. `liveness.beat_while(future)` awaits
     /// the future and keeps the heartbeat going meanwhile, so that a long but expected wait
     /// does not look like a hang.
     pub liveness: Liveness,
-    /// See [`Options::journal`].
     pub journal: Journal,
     /// Publishes the relay's state and status to the receivers from [`Relay::status`].
     publisher: Publisher,
@@ -108,7 +109,6 @@ pub struct Relay<B> {
     has_streamed: bool,
     /// See [`Options::awaits_recovery`].
     awaits_recovery: bool,
-    /// See [`Options::instances`].
     pub instances: InstanceChannel,
     /// The faults that the sink test before a reload has found. It is `None` without such a test.
     reload_faults: Option<Vec<TestedFault>>,
@@ -120,30 +120,30 @@ pub struct Relay<B> {
 }
 
 impl<B: Backend> Relay<B> {
-    /// Creates a relay without connecting to the database or a broker.
-    pub fn new(config: Config, backend: B, options: Options) -> Result<Self, Failure> {
+    /// Creates a relay without connecting to the database or a broker. The `backend` must have
+    /// been created with the same `lasting` state.
+    pub fn new(
+        config: Config,
+        backend: B,
+        lasting: Arc<LastingState>,
+        options: Options,
+    ) -> Result<Self, Failure> {
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
         // The metrics are labeled with the relay's name and, if it is one of a set, with its shard.
-        let metrics =
-            Metrics::with_shard(&config.name, config.source.sharding().own_shard.label(), names)
-                .map_err(|error| {
-                    Failure::configuration("cannot register the sinks' metrics").cause(error)
-                })?;
+        let shard = config.source.sharding().own_shard.label();
+        let metrics = Metrics::with_counters(&lasting.counters, &config.name, shard, names)
+            .map_err(|error| {
+                Failure::configuration("cannot register the sinks' metrics").cause(error)
+            })?;
         let (request_sender, requests) = RequestSender::new();
         Ok(Self {
-            // The status shows the name under which the read position is stored: PostgreSQL's
-            // replication slot, or Cassandra's consumer group.
-            publisher: Publisher::new(
-                backend.cursor_name(),
-                config.source.group().map(str::to_owned),
-                options.journal.clone(),
-            ),
+            publisher: lasting.publisher.clone(),
             pause_channel: backend.pause_channel(),
             config,
             backend,
             metrics: Arc::new(metrics),
             liveness: Liveness::new(),
-            journal: options.journal,
+            journal: lasting.journal.clone(),
             spans: None,
             sink_updates: Arc::default(),
             started_sinks: Vec::new(),
@@ -151,11 +151,20 @@ impl<B: Backend> Relay<B> {
             has_streamed: options.is_reload,
             awaits_recovery: options.awaits_recovery,
             schemas: Arc::default(),
-            instances: options.instances,
+            instances: lasting.instances.clone(),
+            lasting,
             reload_faults: None,
             request_sender,
             requests,
         })
+    }
+
+    /// Makes the status describe this relay from `started_at` on. The previous relay, if any, must
+    /// have ended.
+    pub fn begin_status(&self, started_at: Timestamp) {
+        let sinks = Vec::from_iter(self.config.sinks.iter().map(|(name, _)| name.as_str()));
+        let group = self.config.source.group().map(str::to_owned);
+        self.publisher.begin(self.backend.cursor_name(), group, &sinks, started_at);
     }
 
     pub fn status(&self) -> watch::Receiver<RelayStatus> {

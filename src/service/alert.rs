@@ -35,39 +35,36 @@ use rule::{Alert, RuleState};
 
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The tasks that evaluate and send one relay's alerts. Dropping this value stops them.
-#[derive(Debug)]
+/// A relay's alerts, which last as long as the process, and the tasks that evaluate and send them.
+/// Dropping this value stops those.
+#[derive(Debug, Default)]
 pub struct Alerts {
-    latest: watch::Receiver<LatestAlerts>,
-    _tasks: JoinSet<()>,
+    latest: watch::Sender<LatestAlerts>,
+    tasks: JoinSet<()>,
 }
 
 impl Alerts {
-    /// Spawns the tasks for the rules and receivers of `config` on the current runtime.
-    ///
-    /// After a reload, `previous` holds the alerts of the previous configuration. Those that are
-    /// firing continue, or are resolved if their rule was removed.
-    pub fn start(config: &Config, status: Status, previous: Option<&Self>) -> Self {
-        let metrics = Arc::clone(&status.metrics);
+    /// Replaces the tasks with those for the rules and receivers of the configuration in `status`.
+    /// The alerts that are firing continue, or are resolved if their rule was removed.
+    pub async fn follow(&mut self, status: &Status) {
+        // A previous rule that was still being evaluated could fire an alert that nothing resolves.
+        self.tasks.shutdown().await;
+        let Status { config, metrics, .. } = status;
         let mut rules = RuleState::all(config);
-        let mut latest =
-            previous.map_or_else(LatestAlerts::new, |alerts| alerts.latest.borrow().clone());
-        latest.retain(|_, alert| alert.ends_at.is_none());
-        rule::inherit_firing_alerts(&mut rules, latest.values_mut(), Moment::now());
-        for alert in latest.values() {
-            set_gauge(alert, &metrics);
-        }
+        self.latest.send_modify(|latest| {
+            latest.retain(|_, alert| alert.ends_at.is_none());
+            rule::inherit_firing_alerts(&mut rules, latest.values_mut(), Moment::now());
+            for alert in latest.values() {
+                set_gauge(alert, metrics);
+            }
+        });
 
-        let (sender, latest) = watch::channel(latest);
-        let config = Arc::new(config.clone());
-        let mut tasks = JoinSet::new();
         for (index, receiver) in config.alerts.receivers.iter().cloned().enumerate() {
-            let config = Arc::clone(&config);
-            let (latest, status) = (latest.clone(), status.clone());
-            tasks.spawn(receiver::run_delivery_loop(config, receiver, index, latest, status));
+            let config = Arc::clone(config);
+            let (latest, status) = (self.latest.subscribe(), status.clone());
+            self.tasks.spawn(receiver::run_delivery_loop(config, receiver, index, latest, status));
         }
-        tasks.spawn(run_evaluation_loop(rules, status, metrics, sender));
-        Self { latest, _tasks: tasks }
+        self.tasks.spawn(run_evaluation_loop(rules, status.clone(), self.latest.clone()));
     }
 }
 
@@ -83,11 +80,11 @@ pub fn configured_rules(config: &Config) -> Vec<AlertStatus> {
 async fn run_evaluation_loop(
     mut rules: Vec<RuleState>,
     status: Status,
-    metrics: Arc<Metrics>,
     latest: watch::Sender<LatestAlerts>,
 ) {
+    let metrics = &status.metrics;
     // The history keeps earlier samples, from which rates and durations are computed.
-    let mut history = History::default();
+    let mut history = History::since(Moment::now(), metrics.failures());
     let mut ticks = interval(EVALUATION_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -115,7 +112,7 @@ async fn run_evaluation_loop(
         for alert in &changed {
             log_transition(alert);
             record_in_journal(alert, &status.journal);
-            set_gauge(alert, &metrics);
+            set_gauge(alert, metrics);
         }
         status.set_alerts(rules.iter().map(RuleState::status).collect());
 

@@ -23,10 +23,10 @@ use crate::postgres::store::extra_row::forwarding::RequestForwarder;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
+use crate::relay::LastingState;
 use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress,
 };
-use crate::relay::instances::InstanceChannel;
 use crate::relay::pause::PauseChannel;
 use crate::relay::source::{Health, Source};
 use crate::relay::status::state::RelayStatus;
@@ -58,13 +58,15 @@ macro_rules! either {
 
 impl AnyBackend {
     /// Creates the backend for the configured source, without connecting to the database.
-    pub fn new(config: &Config, instances: &InstanceChannel) -> Result<Self, Failure> {
+    pub fn new(config: &Config, lasting: &LastingState) -> Result<Self, Failure> {
         match &config.source {
             SourceConfig::Postgres(source) => Ok(Self::Postgres(
-                Postgres::new(&config.for_postgres(source), instances.clone())?.into(),
+                Postgres::new(&config.for_postgres(source), lasting.instances.clone())?.into(),
             )),
             #[cfg(feature = "cassandra")]
-            SourceConfig::Cassandra(source) => Ok(Self::Cassandra(Cassandra::new(source).into())),
+            SourceConfig::Cassandra(source) => {
+                Ok(Self::Cassandra(Cassandra::new(source, lasting.lease_owner.clone()).into()))
+            }
         }
     }
 

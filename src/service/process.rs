@@ -11,7 +11,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -35,7 +35,7 @@ use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::instances::StoredToken;
 use crate::relay::status::journal::Tone;
-use crate::relay::{Options, Relay, StopRequest, StopSignal};
+use crate::relay::{LastingState, Options, Relay, StopRequest, StopSignal};
 
 /// How often to check the files that the configuration references, such as secrets, for changes.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,10 +45,8 @@ const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// database.
 const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// When this process started its first relay.
-static PROCESS_STARTED_AT: OnceLock<Timestamp> = OnceLock::new();
-
-/// The parts of the process that report on the relay, and continue across reloads.
+/// The parts of the process that report on the relay, and continue across reloads. What the relay
+/// itself keeps is in the [`LastingState`].
 pub struct Service {
     monitor: Monitor,
     alerts: Alerts,
@@ -98,19 +96,14 @@ impl Service {
     ) -> Result<Self, Failure> {
         let config = &relay.config;
         let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
+        relay.begin_status(relay.lasting.started_at);
         let monitor = Monitor::start(relay);
         let reloads = Reloads::default();
         let process_token =
             sabotage::process_token().map_or_else(StoredToken::random_secret, Secret::new);
-        let previous_alerts = None;
-        let (status, alerts) = start_reporting(
-            relay,
-            &monitor,
-            &reloads,
-            certificate,
-            &process_token,
-            previous_alerts,
-        );
+        let status = start_reporting(relay, &monitor, &reloads, certificate, &process_token);
+        let mut alerts = Alerts::default();
+        alerts.follow(&status).await;
         let instance_entry = instance_entry::spawn(status.clone());
         let server = start_endpoint(listener, config.http_listen, status).await?;
         Ok(Self {
@@ -142,10 +135,8 @@ impl Service {
         mut control_requests: ControlReceiver,
     ) -> Result<(), Failure> {
         loop {
-            let previous_metrics = Arc::clone(&relay.metrics);
             let config = relay.config.clone();
             let current_address = if self.server.is_some() { config.http_listen } else { None };
-            let previous_status = relay.status();
             let export = export_spans(&mut relay);
             let successor = Box::pin(run_until_stop_or_reload(
                 relay,
@@ -167,31 +158,18 @@ impl Service {
             };
 
             relay = next;
-            // If the previous relay was reporting an outage, the new relay keeps reporting that
-            // outage until it has a status of its own.
-            relay.inherit_outage(previous_status.borrow().clone());
-            // The new relay has new metrics, so carry the reload counters over, and count this
-            // reload.
-            for (outcome, increment) in [("applied", 1), ("refused", 0)] {
-                let previous_count = previous_metrics.reloads.with_label_values(&[outcome]).get();
-                relay
-                    .metrics
-                    .reloads
-                    .with_label_values(&[outcome])
-                    .inc_by(previous_count + increment);
-            }
+            relay.begin_status(Timestamp::now());
 
             let config = &relay.config;
             self.monitor.switch_to(&relay);
-            let (status, alerts) = start_reporting(
+            let status = start_reporting(
                 &relay,
                 &self.monitor,
                 &self.reloads,
                 certificate,
                 &self.process_token,
-                Some(&self.alerts),
             );
-            self.alerts = alerts;
+            self.alerts.follow(&status).await;
             self._instance_entry = instance_entry::spawn(status.clone());
             info!("configuration reloaded");
 
@@ -210,8 +188,9 @@ impl Service {
                     });
                 }
             }
-            // This comes last, so that `/status` never shows an applied reload together with the
+            // This comes last, so that the endpoint never shows an applied reload together with the
             // previous relay's state.
+            relay.metrics.reloads_applied.inc();
             self.reloads.record_applied(file_digest);
         }
     }
@@ -234,16 +213,14 @@ fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
     Some(export)
 }
 
-/// Logs the configuration's warnings, assembles the status of `relay`, and starts its alerts. After
-/// a reload, those continue from the state of `previous_alerts`.
+/// Logs the configuration's warnings, and assembles the status of `relay`.
 fn start_reporting(
     relay: &Relay<AnyBackend>,
     monitor: &Monitor,
     reloads: &Reloads,
     certificate: Option<Arc<ServerCertificate>>,
     process_token: &Secret,
-    previous_alerts: Option<&Alerts>,
-) -> (Status, Alerts) {
+) -> Status {
     // Some warnings depend on the outbox tables' columns. No table has been read at this point, so
     // the list is empty.
     let known_columns = [];
@@ -252,10 +229,9 @@ fn start_reporting(
     }
 
     relay.journal.allow_payloads(relay.config.http_shows_payloads);
-    let started_at = relay.status().borrow().started_at;
-    let status = Status {
+    Status {
         config: Arc::new(relay.config.clone()),
-        process_started_at: *PROCESS_STARTED_AT.get_or_init(|| started_at),
+        process_started_at: relay.lasting.started_at,
         relay: relay.status(),
         monitor: monitor.reports(),
         metrics: Arc::clone(&relay.metrics),
@@ -270,9 +246,7 @@ fn start_reporting(
         reloads: reloads.clone(),
         certificate,
         process_token: process_token.clone(),
-    };
-    let alerts = Alerts::start(&relay.config, status.clone(), previous_alerts);
-    (status, alerts)
+    }
 }
 
 /// Starts the HTTP endpoint on `listener`, or else binds the address `listen`. Returns `None` if
@@ -301,18 +275,12 @@ async fn run_until_stop_or_reload(
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
-    // The next relay inherits the journal, and what is known about the other instances.
-    let options = Options {
-        is_reload: true,
-        journal: journal.clone(),
-        instances: relay.instances.clone(),
-        ..Options::default()
-    };
+    let lasting = Arc::clone(&relay.lasting);
     let _background_jobs =
         relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
     let start_reload = || {
         let cause = reloads.begin_attempt();
-        tokio::spawn(prepare_reload(cause, config.clone(), current_address, options.clone()))
+        tokio::spawn(prepare_reload(cause, config.clone(), current_address, Arc::clone(&lasting)))
     };
 
     let status = relay.status();
@@ -367,7 +335,7 @@ async fn run_until_stop_or_reload(
                     }
                     Err(Refusal { failure, line, file_digest }) => {
                         reloads.record_refused(failure.clone(), line, file_digest);
-                        metrics.reloads.with_label_values(&["refused"]).inc();
+                        metrics.reloads_refused.inc();
                         let fix = failure.known_fix().unwrap_or("");
                         warn!(%failure, fix, "the configuration was not reloaded; keeping the current one");
                         let text = format!("the configuration was not reloaded: {failure}");
@@ -395,7 +363,7 @@ async fn prepare_reload(
     cause: ReloadCause,
     running: Config,
     current_address: Option<SocketAddr>,
-    options: Options,
+    lasting: Arc<LastingState>,
 ) -> Result<PreparedRelay, Refusal> {
     let path = running.file.clone().unwrap_or_default();
     info!(file = %path.display(), "reloading the configuration");
@@ -411,7 +379,7 @@ async fn prepare_reload(
         let line = (error.location.line > 0).then_some(error.location.line);
         Refusal { failure: error.into(), line, file_digest: Some(file.digest()) }
     })?;
-    Box::pin(prepare_relay(config, file.digest(), &running, current_address, options))
+    Box::pin(prepare_relay(config, file.digest(), &running, current_address, lasting))
         .await
         .map_err(|failure| Refusal { failure, line: None, file_digest: Some(file.digest()) })
 }
@@ -423,7 +391,7 @@ async fn prepare_relay(
     file_digest: String,
     running: &Config,
     current_address: Option<SocketAddr>,
-    options: Options,
+    lasting: Arc<LastingState>,
 ) -> Result<PreparedRelay, Failure> {
     // A file with several shards is refused unless one of them is selected.
     config.require_shard_index()?;
@@ -436,8 +404,9 @@ async fn prepare_relay(
     }
 
     let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
-    let backend = AnyBackend::new(&config, &options.instances)?;
-    let mut next = Relay::new(config, backend, options)?;
+    let backend = AnyBackend::new(&config, &lasting)?;
+    let options = Options { is_reload: true, ..Options::default() };
+    let mut next = Relay::new(config, backend, lasting, options)?;
     next.check_reload(running).await?;
 
     let listener = match next.config.http_listen {

@@ -279,9 +279,9 @@ pub struct StatusSnapshot {
     pub relay: RelayStatus,
     /// When the process started. It is `None` in the status of a release that does not report it.
     pub process_started_at: Option<Timestamp>,
-    /// The time since the start or the last reload, which is the period that the counters cover.
+    /// The time since the start or the last reload.
     pub uptime_seconds: f64,
-    /// The number of events read since the start or the last reload.
+    /// The number of events read since the process started.
     pub events_received: u64,
     /// The number of rows that appeared after their time range was read, and that a later scan
     /// found. Only Cassandra has it.
@@ -344,6 +344,12 @@ impl StatusSnapshot {
         Timestamp::from_micros(self.relay.started_at.as_micros().saturating_add(uptime_micros))
     }
 
+    /// Returns the time since the process started, which is the period that the counters cover.
+    pub fn process_uptime_seconds(&self) -> f64 {
+        let start = self.process_started_at.unwrap_or(self.relay.started_at);
+        self.relay_clock_time().seconds_since(start)
+    }
+
     /// Returns the entries of [`Self::attention`] that belong to `section`.
     pub fn attention_in(&self, section: Section) -> impl Iterator<Item = &Attention> {
         self.attention.iter().filter(move |entry| entry.section == section)
@@ -374,8 +380,7 @@ struct PostgresStatus {
 pub struct PgoutputStatus {
     /// The version of the pgoutput protocol in use.
     pub protocol: i64,
-    /// How often the relay has fallen back from protocol 2 to 1, since the start or the last
-    /// reload.
+    /// How often the relay has fallen back from protocol 2 to 1 since the process started.
     pub fallbacks: u64,
 }
 

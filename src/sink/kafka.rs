@@ -58,6 +58,7 @@
 //! | `inspector` | Running lookups on another thread, because they can be slow |
 //! | `log` | Reading records back from topics, for `pgoutbox verify` and `pgoutbox trace` |
 //! | `login`, `token` | Renewing rotating credentials, and obtaining OAUTHBEARER tokens |
+//! | `losses` | The list of topics that have lost records |
 //! | `merging` | The switch for our patch to librdkafka, which merges Produce requests |
 //! | `monitor`, `monitor_shell` | Deciding which topics accept events, and running that state machine in the driver |
 //! | `partition` | Mapping keys to partitions, and partitions to lanes |
@@ -97,6 +98,7 @@ mod identity;
 mod inspector;
 pub mod log;
 mod loss_checker;
+mod losses;
 mod merging;
 mod monitor;
 mod monitor_shell;
@@ -144,6 +146,7 @@ use tokio::time::Instant;
 use self::driver::ActivePool;
 use self::failures::FailedDelivery;
 pub use self::identity::ClusterIdentity;
+pub use self::losses::TopicLosses;
 use self::producer::Producer;
 pub use self::retention::ORIGINAL_TIMESTAMP_HEADER;
 use self::retention::RecordTime;
@@ -311,7 +314,7 @@ impl SinkClient for KafkaSink {
         SinkDiagnostics {
             throttling: self.throttling(),
             repartitioned_topics: self.recently_repartitioned_topics(),
-            recreated_topics: loss_checker::recent_losses(&self.shared.name),
+            recreated_topics: self.shared.losses.recent(&self.shared.name),
             ..SinkDiagnostics::default()
         }
     }

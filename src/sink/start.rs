@@ -10,7 +10,9 @@ use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;
 use crate::sink::rabbitmq::{self, RabbitMqSink};
 use crate::sink::request::SinkContext;
-use crate::sink::{BrokerWait, Mailbox, Sink, SinkClient, TestStartDetails, http, stdout};
+use crate::sink::{
+    BrokerWait, Mailbox, Sink, SinkClient, TestStartDetails, TopicLosses, http, stdout,
+};
 
 /// How long a sink may take to stop after a test start. This is short, because nothing was sent.
 const TEST_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,6 +33,7 @@ pub async fn start(
     index: usize,
     mailbox: &Mailbox,
     metrics: &SinkMetrics,
+    losses: &TopicLosses,
     mode: StartMode,
 ) -> Result<Sink, Failure> {
     let Some((name, sink)) = config.sinks.get(index) else {
@@ -79,6 +82,7 @@ pub async fn start(
                 broker_wait,
                 mailbox,
                 metrics,
+                losses: losses.clone(),
             };
             return KafkaSink::start(start).await.map(boxed);
         }
@@ -208,7 +212,9 @@ async fn test_with_mailboxes<'a>(
         }
         let Some(metrics) = metrics.sink(name) else { continue };
         let mailbox = Mailbox::default();
-        let outcome = match start(config, index, &mailbox, metrics, StartMode::Test).await {
+        let losses = TopicLosses::default();
+        let outcome = match start(config, index, &mailbox, metrics, &losses, StartMode::Test).await
+        {
             Ok(sink) => {
                 let details = sink.status().test_start;
                 sink.stop(TEST_STOP_TIMEOUT).await;

@@ -10,6 +10,7 @@
 //! - `boundaries` checks for what is forbidden in a layer, such as a clock in the core.
 //! - `names` checks that type names are unique within a top-level folder.
 //! - `faults` checks that some test enables each sabotage.
+//! - `statics` checks that only what belongs to the process is in a mutable static.
 //!
 //! A `Source` is one tokenized file. Its `path` is relative to `src`, and lacks `.rs`. `paths()`
 //! lists the Rust paths that it uses, each with its token index, and written with `/` instead of
@@ -23,6 +24,7 @@ mod dependencies;
 mod boundaries;
 mod names;
 mod faults;
+mod statics;
 
 #[track_caller]
 fn assert_no_violations(violations: &[String]) {

@@ -2,7 +2,7 @@
 
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
 
-use super::register;
+use super::{Counters, register};
 
 #[derive(Debug)]
 pub struct AlertMetrics {
@@ -15,9 +15,9 @@ pub struct AlertMetrics {
 }
 
 impl AlertMetrics {
-    pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub(super) fn new(registry: &Registry, counters: &Counters) -> Result<Self, prometheus::Error> {
         let counter = |name: &str, help: &str| {
-            register(registry, IntCounterVec::new(Opts::new(name, help), &["target"])?)
+            counters.register(registry, IntCounterVec::new(Opts::new(name, help), &["target"])?)
         };
         let firing = Opts::new("alert_firing", "1 while the alert fires");
         Ok(Self {

@@ -4,7 +4,7 @@
 
 use prometheus::{IntCounter, IntGauge, Registry};
 
-use super::register;
+use super::{Counters, register};
 
 #[derive(Debug)]
 pub struct CleaningMetrics {
@@ -18,8 +18,9 @@ pub struct CleaningMetrics {
 }
 
 impl CleaningMetrics {
-    pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let counter = |name: &str, help: &str| register(registry, IntCounter::new(name, help)?);
+    pub(super) fn new(registry: &Registry, counters: &Counters) -> Result<Self, prometheus::Error> {
+        let counter =
+            |name: &str, help: &str| counters.register(registry, IntCounter::new(name, help)?);
         let gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help)?);
         Ok(Self {
             rows_deleted: counter("rows_cleaned_total", "Rows deleted by `retention`")?,

@@ -21,18 +21,40 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// `slot` names PostgreSQL's replication slot, and `consumer_group` is its counterpart for
-    /// Cassandra.
-    pub fn new(slot: Option<String>, consumer_group: Option<String>, journal: Journal) -> Self {
-        let now = Timestamp::now();
-        let status = RelayStatus {
-            slot,
-            consumer_group,
-            started_at: now,
-            state_since: now,
-            ..RelayStatus::default()
-        };
-        Self { status: watch::Sender::new(status), journal }
+    pub fn new(journal: Journal) -> Self {
+        Self { status: watch::Sender::new(RelayStatus::default()), journal }
+    }
+
+    /// Begins, at `now`, the status of a configuration with these `sinks`. `slot` names
+    /// PostgreSQL's replication slot, and `consumer_group` is its counterpart for Cassandra.
+    ///
+    /// The outage of a sink stays in the status, because it would otherwise seem to be over until
+    /// the new relay has detected it again.
+    pub fn begin(
+        &self,
+        slot: Option<String>,
+        consumer_group: Option<String>,
+        sinks: &[&str],
+        now: Timestamp,
+    ) {
+        self.status.send_modify(|status| {
+            let mut previous = std::mem::take(status);
+            status.slot = slot;
+            status.consumer_group = consumer_group;
+            status.started_at = now;
+            status.state_since = now;
+            status.reconnects = previous.reconnects;
+            // Without its pause, the outage of a paused sink would raise an alert.
+            status.paused = previous.paused;
+
+            previous.sinks.retain(|sink| sinks.contains(&sink.name.as_str()));
+            if previous.sinks.iter().any(|sink| sink.outage().is_some()) {
+                status.sinks = previous.sinks;
+                status.parked = previous.parked;
+                status.window_events = previous.window_events;
+                status.oldest_unacknowledged = previous.oldest_unacknowledged;
+            }
+        });
     }
 
     pub fn subscribe(&self) -> watch::Receiver<RelayStatus> {
@@ -146,8 +168,7 @@ mod tests {
 
     #[test]
     fn an_outage_is_one_entry_in_the_activity_log() {
-        // The names of the slot and the group do not appear in the activity log.
-        let publisher = Publisher::new(None, None, Journal::default());
+        let publisher = Publisher::new(Journal::default());
         let blocked = |reason: &str| State::Blocked { reason: reason.to_owned() };
         for state in [blocked("refused"), blocked("timed out"), State::Streaming] {
             publisher.set_state(state);

@@ -197,7 +197,7 @@ pub struct RelayStatus {
     pub last_error: Option<LastError>,
     /// When the relay started with its current configuration.
     pub started_at: Timestamp,
-    /// How often the relay has reconnected to its source.
+    /// How often the relay has reconnected to its source since the process started.
     pub reconnects: u64,
 }
 
@@ -431,7 +431,7 @@ pub struct SinkStatus {
     pub connected: bool,
     /// The blocked destinations. The length of the list is limited.
     pub blocked: Vec<BlockedDestination>,
-    /// The number of events that the sink has delivered since the relay started.
+    /// The number of events that the sink has delivered since the process started.
     pub delivered: u64,
     /// Topics whose number of partitions changed within the last ten minutes.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -2,7 +2,8 @@
 //! sinks.
 //!
 //! On a reload, the service calls the public methods on the new relay, so that a faulty
-//! configuration is rejected while the old relay still runs.
+//! configuration is rejected while the old relay still runs. They must not publish anything,
+//! because the status is still that relay's.
 //!
 //! The relay's `publisher` holds the status that operators see, and its `journal` the history that
 //! the web UI shows.
@@ -19,7 +20,7 @@ use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::backend::{Backend, Notice};
 use crate::relay::core::{Dispatch, Pipeline};
 use crate::relay::sink_test;
-use crate::relay::status::state::{BlockedDestination, RelayStatus, SinkStatus};
+use crate::relay::status::state::{BlockedDestination, SinkStatus};
 use crate::sink::start::{self, StartMode};
 use crate::sink::{BrokerWait, Mailbox};
 
@@ -67,28 +68,6 @@ impl<B: Backend> Relay<B> {
 
     fn has_paused_sink(&self) -> bool {
         !self.pause_channel.paused_names(&self.config.sinks).is_empty()
-    }
-
-    /// Takes over the last status of the relay that this one replaces, if that status shows a
-    /// sink's outage. The outage would otherwise seem to be over until this relay has detected
-    /// it again.
-    pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
-        previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
-        // The pauses are taken over too, or the outage of a paused sink would raise an alert.
-        let paused = std::mem::take(&mut previous.paused);
-        self.publisher.update(|status| status.paused = paused);
-        // The new relay has not delivered any events yet.
-        for sink in &mut previous.sinks {
-            sink.delivered = 0;
-        }
-        if previous.sinks.iter().any(|sink| sink.outage().is_some()) {
-            self.publisher.update(|status| {
-                status.sinks = previous.sinks;
-                status.parked = previous.parked;
-                status.window_events = previous.window_events;
-                status.oldest_unacknowledged = previous.oldest_unacknowledged;
-            });
-        }
     }
 
     /// Loads the routes' schemas from their registries, unless `check_reload` has already done so.
@@ -159,7 +138,9 @@ impl<B: Backend> Relay<B> {
         let needs_broker = has_single_sink && startup_failure.is_none() && !self.has_paused_sink();
         let broker_wait =
             if needs_broker { BrokerWait::Required } else { BrokerWait::FirstAttempt };
-        self.start_sinks(broker_wait).await?;
+        self.start_sinks(broker_wait)
+            .await
+            .inspect_err(|failure| self.publish_failed_sink(failure))?;
 
         let retry_jitter_seed = rand::random();
         let mut dispatch =
@@ -204,21 +185,27 @@ impl<B: Backend> Relay<B> {
             // A paused broker is often down, and must not delay the other sinks.
             let broker_wait = if paused.contains(name) { BrokerWait::Brief } else { broker_wait };
             let mode = StartMode::Deliver(broker_wait);
-            let sink = start::start(&self.config, index, &mailbox, &metrics, mode).await;
+            let losses = &self.lasting.topic_losses;
+            let sink = start::start(&self.config, index, &mailbox, &metrics, losses, mode).await;
             if let Err(failure) = &sink {
                 self.sink_failure = Some(failure.clone());
             }
-            let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
-            self.started_sinks.push((sink, mailbox, metrics));
+            self.started_sinks.push((sink?, mailbox, metrics));
         }
         Ok(())
     }
 
-    /// Shows in the status that all destinations of `sink` are blocked, because it could not start.
-    fn publish_failed_sink(&self, sink: &str, failure: &Failure) {
+    /// Shows in the status that all destinations of the first sink that is not running are blocked,
+    /// because it could not start.
+    fn publish_failed_sink(&self, failure: &Failure) {
+        let Some((name, _)) = self.config.sinks.get(self.started_sinks.len()) else { return };
         let whole_sink = None;
-        let blocked = vec![BlockedDestination::new(whole_sink, failure)];
-        let sink = SinkStatus { name: sink.to_owned(), blocked, ..SinkStatus::default() };
+        let sink = SinkStatus {
+            name: name.clone(),
+            blocked: vec![BlockedDestination::new(whole_sink, failure)],
+            delivered: self.metrics.sink(name).map_or(0, |metrics| metrics.delivered.get()),
+            ..SinkStatus::default()
+        };
         self.publisher.update(|status| status.sinks = vec![sink]);
     }
 }

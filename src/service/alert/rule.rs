@@ -52,7 +52,7 @@ pub(super) struct RuleState {
     /// Since when the metric has called for the next transition: past `threshold` for a pending
     /// rule, or back at `clear_threshold` for a firing one.
     transition_pending_since: Option<Moment>,
-    /// Whether the alert began before the last reload. A reload resets the delivery metrics, so
+    /// Whether the alert began before the last reload. A reload resets the delivery gauges, so
     /// their first healthy values do not show that this alert's fault is gone.
     predates_reload: bool,
     /// The alert while it fires.

@@ -11,7 +11,6 @@ use super::EndpointState;
 use super::source_figures::SourceFigures;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::status::journal::HourPoint;
-use crate::relay::status::state::SinkStatus;
 use crate::service::status::{Audience, Status, StatusSnapshot, confirmed_lag};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,10 +46,9 @@ impl Totals {
     /// Updates the totals, and returns the statistics of the interval since the last sample, or
     /// `None` for the first.
     fn advance(&mut self, status: &Status, snapshot: &StatusSnapshot) -> Option<HourPoint> {
-        let total_delivered = |sinks: &[SinkStatus]| sinks.iter().map(|sink| sink.delivered).sum();
         let at = Timestamp::now();
         let latencies = status.journal.take_latencies();
-        let current = Self { at, delivered: total_delivered(&snapshot.relay.sinks) };
+        let current = Self { at, delivered: status.metrics.total_delivered() };
         let previous = std::mem::replace(self, current);
         if previous.at == Timestamp::default() {
             return None;
@@ -61,8 +59,7 @@ impl Totals {
         Some(HourPoint {
             at,
             seconds: at.seconds_since(previous.at),
-            // A counter that has decreased was reset by a reload, so its whole value is new.
-            delivered: self.delivered.checked_sub(previous.delivered).unwrap_or(self.delivered),
+            delivered: self.delivered - previous.delivered,
             // These are the bytes of WAL that the slot retains, that the relay has not confirmed,
             // and that it has not read yet.
             kept: slot.and_then(|slot| slot.retained_wal_bytes),

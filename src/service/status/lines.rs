@@ -85,8 +85,8 @@ fn relay_line(status: &StatusSnapshot) -> StatusLine {
     let StatusSnapshot { name, version, uptime_seconds, relay, .. } = status;
     let mut uptime = show_seconds(*uptime_seconds);
     // `uptime_seconds` begins anew with each reload, which alone would look like a crash.
-    if let Some(start) = status.process_started_at.filter(|start| *start < relay.started_at) {
-        let total = show_seconds(status.relay_clock_time().seconds_since(start));
+    if status.process_started_at.is_some_and(|start| start < relay.started_at) {
+        let total = show_seconds(status.process_uptime_seconds());
         uptime = format!("{total}, last reloaded {uptime} ago");
     }
     let reconnects = match relay.reconnects {
@@ -221,8 +221,12 @@ fn receipt_lines(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {
 }
 
 fn event_rates_line(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> StatusLine {
-    // A restart or a reload resets the counters, so a status from before it is not comparable.
-    let previous = previous.filter(|previous| previous.relay.started_at == status.relay.started_at);
+    // A restart or a reload resets `uptime_seconds`, and a relay that is starting does not list all
+    // of its sinks yet.
+    let previous = previous.filter(|previous| {
+        previous.relay.started_at == status.relay.started_at
+            && previous.relay.sinks.len() == status.relay.sinks.len()
+    });
     let rate = |count: fn(&StatusSnapshot) -> u64| {
         let seconds = status.uptime_seconds - previous?.uptime_seconds;
         let increase = count(status).checked_sub(count(previous?))?;

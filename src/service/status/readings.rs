@@ -98,8 +98,13 @@ impl Moment {
 }
 
 impl History {
+    /// Creates a history in which the cumulative `failures` up to `now` do not count as recent.
+    pub fn since(now: Moment, failures: Vec<FailureCount>) -> Self {
+        Self { failures: VecDeque::from([(now, failures)]), ..Self::default() }
+    }
+
     /// Returns the readings at `now`, and remembers what the next call needs. `failures` has the
-    /// cumulative counts since the relay started. The caller fills in the fields `reload` and
+    /// cumulative counts since the process started. The caller fills in the fields `reload` and
     /// `missing_partitions` of the result.
     pub fn take_readings(
         &mut self,
@@ -190,4 +195,18 @@ fn seconds_unchanged<T: PartialEq>(
         (_, value) => value.map(|value| (value, now)),
     };
     last_change.as_ref().map_or(0.0, |(_, since)| now.seconds_since(*since))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failures_before_a_reload_are_not_recent() {
+        let failures =
+            |total| vec![FailureCount { sink: "events".into(), reason: "denied".into(), total }];
+        let mut history = History::since(Moment::now(), failures(500.0));
+        let recent = history.failures_of_last_minute(failures(502.0), Moment::now());
+        assert_eq!(recent, failures(2.0));
+    }
 }

@@ -1,5 +1,5 @@
 //! Supplies each topic's [history](super::history) with receipts and with the ends of its
-//! partitions, and keeps the list of topics that have lost records.
+//! partitions, and [lists](super::losses) the topics that have lost records.
 //!
 //! The ends are read periodically, because the sink hears nothing of an idle partition: a broker
 //! can return with a shorter log between two lookups, and a retired topic has no lookups. The
@@ -11,7 +11,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use parking_lot::Mutex;
 use rdkafka::config::FromClientConfigAndContext as _;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::KafkaError;
@@ -22,7 +21,6 @@ use super::admin::{ADMIN_TIMEOUT, Lookup, QuietContext, look_up_topic};
 use super::shared::Shared;
 use super::topic::{Topic, Topics};
 use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
 
 /// How often to look for new receipts and losses, and whether the sink still exists.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,8 +30,6 @@ const READING_INTERVAL: Duration = Duration::from_secs(20);
 const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(10);
 /// The time until the next reading while a loss is suspected.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the status lists a topic after its loss was found.
-const REPORT_TIME: Duration = Duration::from_secs(3600);
 
 /// Fewer readings without an answer may only mean that a broker is restarting.
 const UNANSWERED_READINGS_TO_WARN: u32 = 5;
@@ -43,17 +39,7 @@ const MAX_SEPARATE_LOOKUPS: usize = 16;
 /// librdkafka's time for a request grows with the square of its partitions.
 const MAX_PARTITIONS_PER_REQUEST: usize = 500;
 
-/// The last loss of each topic, by the names of the sink and the topic. It belongs to the process,
-/// so that a reload neither ends a report nor repeats it.
-static LOSSES: Mutex<BTreeMap<(String, Arc<str>), Loss>> = Mutex::new(BTreeMap::new());
-
 type Client = BaseConsumer<QuietContext>;
-
-#[derive(Debug)]
-struct Loss {
-    found_at: Timestamp,
-    listed_until: Instant,
-}
 
 /// A partition whose end is to be read.
 struct Expectation {
@@ -68,14 +54,6 @@ pub(super) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
     let sink = Arc::downgrade(shared);
     thread::Builder::new().name("kafka-losses".to_owned()).spawn(move || run(&sink))?;
     Ok(())
-}
-
-/// Returns the topics of the sink with this name whose loss was found recently.
-pub(super) fn recent_losses(sink: &str) -> Vec<String> {
-    let now = Instant::now();
-    let losses = LOSSES.lock();
-    let recent = losses.iter().filter(|((name, _), loss)| name == sink && now < loss.listed_until);
-    recent.map(|((_, topic), _)| topic.to_string()).collect()
 }
 
 fn run(sink: &Weak<Shared>) {
@@ -102,9 +80,7 @@ fn list_new_losses(shared: &Shared) {
     for topic in &shared.topics().list {
         let has_new_loss = topic.lock().history.take_new_loss();
         if has_new_loss {
-            let loss =
-                Loss { found_at: Timestamp::now(), listed_until: Instant::now() + REPORT_TIME };
-            LOSSES.lock().insert((shared.name.clone(), Arc::clone(&topic.name)), loss);
+            shared.losses.add(&shared.name, &topic.name);
         }
     }
 }
@@ -117,8 +93,8 @@ fn adopt_receipts(shared: &Shared) -> bool {
     let mut has_adopted = false;
     for record in records {
         let name: Arc<str> = Arc::from(record.topic);
-        let key = (shared.name.clone(), Arc::clone(&name));
-        let is_reported = LOSSES.lock().get(&key).is_some_and(|loss| record.at <= loss.found_at);
+        let is_reported =
+            shared.losses.found_at(&shared.name, &name).is_some_and(|at| record.at <= at);
         // The brokers' addresses must match too, because two clusters can have the same ID.
         if is_reported || record.cluster != *cluster {
             continue;

@@ -22,6 +22,7 @@ use super::error::ErrorContext;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
+use super::losses::TopicLosses;
 use super::pipelining::ProducerExpiry;
 use super::throttle::ThrottleTimes;
 use super::topic::{Topic, Topics};
@@ -58,6 +59,7 @@ pub(super) struct Shared {
     pub(super) merges_requests: bool,
     pub(super) mailbox: Mailbox,
     pub(super) metrics: SinkMetrics,
+    pub(super) losses: TopicLosses,
     /// The runtime on which the blocking methods of admin clients await their requests.
     pub(super) runtime: Handle,
     /// Every topic that the sink has used. The table is copied on write, so readers hold the lock

@@ -26,7 +26,7 @@ use super::pool::Pool;
 use super::producer::Producer;
 use super::producers::Producers;
 use super::shared::Shared;
-use super::{KafkaSink, expiry_reader, loss_checker, merging, properties};
+use super::{KafkaSink, TopicLosses, expiry_reader, loss_checker, merging, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
@@ -68,6 +68,7 @@ pub struct KafkaStartOptions<'a> {
     pub broker_wait: BrokerWait,
     pub mailbox: Mailbox,
     pub metrics: SinkMetrics,
+    pub losses: TopicLosses,
 }
 
 impl KafkaSink {
@@ -106,6 +107,7 @@ impl KafkaSink {
             client_properties,
             mailbox: options.mailbox,
             metrics: options.metrics,
+            losses: options.losses,
             runtime: Handle::current(),
             topics: Mutex::default(),
             receipted_records: Mutex::default(),

@@ -66,7 +66,7 @@ async fn run(
     metrics: Arc<Metrics>,
     mut relay: Receiver<RelayStatus>,
 ) {
-    let mut pace = MovePace::default();
+    let mut pace = MovePace::after(metrics.events_received.get());
     let mut began = Instant::now();
     let mut warnings = LogLimit::new(LOG_INTERVAL);
     loop {

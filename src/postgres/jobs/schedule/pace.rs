@@ -46,6 +46,11 @@ pub(super) struct MovePace {
 }
 
 impl MovePace {
+    /// Creates the pace of a relay that has already `received` events, as before a reload.
+    pub(super) fn after(received: u64) -> Self {
+        Self { load: RelayLoad { received, ..RelayLoad::default() }, unread: 0 }
+    }
+
     /// Returns how many rows may be moved now. `elapsed` is the time since the last call.
     pub(super) fn allowance(&mut self, load: RelayLoad, elapsed: Duration) -> u64 {
         let read = load.received.saturating_sub(self.load.received);
@@ -95,6 +100,13 @@ mod tests {
             backlog = backlog + batch + live;
         }
         (batch, backlog)
+    }
+
+    #[test]
+    fn the_events_before_a_reload_do_not_enlarge_the_first_batch() {
+        let load = RelayLoad { received: 1_000_000, ..RelayLoad::default() };
+        let allowance = MovePace::after(load.received).allowance(load, MOVE_INTERVAL);
+        assert_eq!(allowance, INITIAL_BACKLOG_EVENTS);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use crate::support::{Database, Reader, Relay, Server, Settings, Webhook, dedupli
 in_fast_suite!(a_reload_that_adds_a_missing_route_ends_the_halt);
 on_postgres!(
     a_reload_under_load_loses_and_repeats_nothing,
+    counters_survive_a_reload,
     a_wrong_configuration_changes_nothing_and_says_why,
     a_reload_may_name_a_topic_that_the_brokers_create,
     a_rotated_secret_applies_no_edit_of_the_file,
@@ -47,6 +48,35 @@ async fn a_reload_under_load_loses_and_repeats_nothing(server: Server) {
     report.assert_clean();
     assert_eq!(report.duplicates, 0);
     assert_eq!(relay.metric("pgoutbox_reloads_total", REFUSED).await, Some(0.0));
+}
+
+/// The first reload keeps the sink, and the second one replaces it with a sink of another name.
+async fn counters_survive_a_reload(server: Server) {
+    const DELIVERED: &str = "pgoutbox_events_delivered_total";
+    let database = Database::create(server, "counters").await;
+    database.create_outbox().await;
+    let settings = Settings::stdout(&database);
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    database.insert("order", "a", 1).await;
+    database.wait_confirmed(database.wal_end().await).await;
+    let before = relay.status().await.unwrap();
+
+    relay.reload(&settings);
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 1.0).await;
+    assert_eq!(relay.metric(DELIVERED, &["sink=\"out\""]).await, Some(1.0));
+    database.insert("order", "a", 2).await;
+    database.wait_confirmed(database.wal_end().await).await;
+    let after = relay.wait_status("both events", |it| it["sinks"][0]["delivered"] == 2).await;
+    assert_eq!(after["events_received"], 2);
+    assert_eq!(after["process_started_at"], before["process_started_at"]);
+    assert_ne!(after["started_at"], before["started_at"]);
+
+    relay.reload(&settings.with("sinks", json!({"other": {"stdout": {}}})));
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 2.0).await;
+    assert_eq!(relay.metric(DELIVERED, &["sink=\"out\""]).await, None);
+    assert_eq!(relay.metric(DELIVERED, &["sink=\"other\""]).await, Some(0.0));
+    assert_eq!(relay.metric("pgoutbox_events_received_total", &[]).await, Some(2.0));
 }
 
 /// The configurations have an unknown key, a changed relay name, an unreachable broker, a missing

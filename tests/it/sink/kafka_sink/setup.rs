@@ -9,7 +9,7 @@ use pgoutbox::internals::config::KafkaConfig;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
 use pgoutbox::internals::sink::BrokerWait;
-use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions};
+use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions, TopicLosses};
 
 use super::broker::{Broker, Topic};
 use crate::sink::driver::{Policy, SinkDriver, routed_event};
@@ -56,6 +56,7 @@ async fn start_driver(
             broker_wait: BrokerWait::Required,
             mailbox,
             metrics,
+            losses: TopicLosses::default(),
         })
     })
     .await
