@@ -73,8 +73,10 @@
 //! | `settings` | The map of a topic's or broker's configuration entries |
 //! | `shared` | The state that all of the sink's threads use |
 //! | `size`, `size_settings` | Predicting whether an event is too large, and the topic settings that decide it |
+//! | `slow_path` | How large requests may be, so that they cross a slow path to a broker in time |
 //! | `sockets` | The producers' sockets, which discard their unsent requests when they close |
 //! | `start` | Connecting the first producer, and spawning the driver |
+//! | `statistics` | Reading librdkafka's statistics |
 //! | `submission` | Giving events to the producers when `pipelining` allows it |
 //! | `throttle` | How long brokers delay requests to enforce a quota |
 //! | `time` | Predicting whether a topic will reject an event's timestamp |
@@ -116,8 +118,10 @@ mod settings;
 mod shared;
 mod size;
 pub mod size_settings;
+mod slow_path;
 mod sockets;
 mod start;
+mod statistics;
 mod submission;
 mod throttle;
 mod time;
