@@ -42,6 +42,7 @@ pub(super) fn abandon(runtime: Runtime) {
 
 fn log_and_exit(panic: &PanicHookInfo<'_>) {
     // Logging can block on a full pipe, or on a lock that this thread held when it panicked.
+    #[expect(clippy::disallowed_methods, reason = "the runtime may be what has panicked")]
     let exit_later = || {
         thread::sleep(EXIT_TIMEOUT);
         process::exit(EXIT_CODE);
@@ -62,7 +63,7 @@ fn log_and_exit(panic: &PanicHookInfo<'_>) {
 fn describe(panic: &PanicHookInfo<'_>) -> String {
     let thread = thread::current();
     let name = thread.name().unwrap_or("unnamed");
-    let location = panic.location().map(ToString::to_string).unwrap_or_default();
+    let location = panic.location().map_or_default(ToString::to_string);
     // Only a literal message is a `&str`. A formatted one can quote a payload or a secret, as when
     // a string is sliced within a character.
     let literal = panic.payload().downcast_ref::<&str>().copied();

@@ -89,9 +89,8 @@ fn pausing_every_sink_silences_delays_but_not_wal_or_halts() {
     let begin = Moment::now();
     let mut read_at = |second, relay: &RelayStatus| {
         let now = Moment { instant: begin.instant + Duration::from_secs(second), ..begin };
-        let is_active = true;
         // The empty list says that no delivery has failed.
-        history.take_readings(relay.clone(), SlotReport::default(), is_active, Vec::new(), now)
+        history.take_readings(relay.clone(), SlotReport::default(), Vec::new(), now)
     };
     read_at(0, &relay);
     let readings = read_at(900, &relay);

@@ -1,8 +1,9 @@
 //! Tests that requests shrink until they cross a slow path, and grow again when it is fast.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pgoutbox::internals::config::Secret;
+use tokio::time::Instant;
 
 use super::fixture::{Fixture, Partition};
 use crate::sink::kafka_sink::broker::Broker;
