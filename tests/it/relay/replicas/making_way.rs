@@ -17,7 +17,7 @@ on_postgres!(a_paused_sink_moves_nothing, a_shared_503_causes_at_most_one_takeov
 
 const BOTH_REPORT_FAULTS_SQL: &str = "
     SELECT count(*) = 2 FROM pgoutbox.relay, jsonb_each(polled::jsonb) AS entry
-    WHERE slot LIKE '%/instances/state' AND entry.value -> 'faults' -> 0 IS NOT NULL";
+    WHERE slot LIKE '%/instances/state' AND entry.value -> 'faults' ->> 0 IS NOT NULL";
 
 /// An instance, and its link to the sink `billing`.
 struct Host {
