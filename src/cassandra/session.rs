@@ -191,8 +191,9 @@ impl Source for CassandraSource {
         None
     }
 
-    async fn keep_for_next_session(&mut self) {
+    async fn keep_for_next_session(&mut self) -> bool {
         self.keeps_lease.store(true, Ordering::SeqCst);
+        true
     }
 
     async fn finish(self) -> Result<(), Failure> {

@@ -296,7 +296,7 @@ fn recent_destinations_clause(journal: &Journal) -> String {
     format!(", recently to {}", Vec::from_iter(names).join(", "))
 }
 
-/// Prints a trial's changes of state until the relay ends.
+/// Prints a trial's changes of state.
 ///
 /// `reading_message` is printed when the relay first streams, and "resumed" on later occasions. If
 /// there is a `sink_address`, the running total of delivered events is printed too.

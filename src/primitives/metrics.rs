@@ -84,7 +84,7 @@ pub struct Metrics {
     /// For how long the confirmed position has stood still while the source's own position has
     /// advanced.
     pub seconds_since_confirm: Gauge,
-    /// Is 1 while this instance is reading the source, and otherwise 0, as on a standby instance.
+    /// Is 1 while a session is connected to the source, and otherwise 0.
     pub source_connected: IntGauge,
     /// Counts reconnects. The label `peer` is `source` or the name of a sink.
     pub reconnects: IntCounterVec,

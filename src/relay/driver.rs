@@ -355,7 +355,10 @@ impl<'a, S: Source> Driver<'a, S> {
         };
         if keeps_stream {
             let recall = || self.core.dispatch().recall_for_lost_stream();
-            recall_if_slow(Box::pin(self.source.keep_for_next_session()), deadline, recall).await;
+            let keeping = Box::pin(self.source.keep_for_next_session());
+            if !recall_if_slow(keeping, deadline, recall).await {
+                recall_and_wait(self.core.dispatch()).await;
+            }
             // If the process exits before that session begins, it may then release the lease.
             self.channels.instances.set_kept_lease(true);
         }

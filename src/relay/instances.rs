@@ -95,7 +95,14 @@ impl InstanceChannel {
     pub fn own_entry(&self) -> InstanceEntry {
         let view = self.view.borrow();
         let fault_ids = view.fitness_tracker.fault_ids();
+        let is_fit = view.fitness_tracker.fitness == Fitness::Fit;
+        let state = if view.ownership.is_standby() && is_fit {
+            InstanceState::Standby
+        } else {
+            view.description.state.clone()
+        };
         InstanceEntry {
+            state,
             name: host::describe_process(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_active: view.ownership.is_owner(),

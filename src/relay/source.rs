@@ -128,9 +128,9 @@ pub trait Source {
     async fn close(&mut self) -> Option<Position>;
 
     /// Keeps other instances from taking the stream for a short time after `finish`, because this
-    /// process will open the next session. Call it after `close`. If it fails, any instance may
-    /// take the stream.
-    async fn keep_for_next_session(&mut self);
+    /// process will open the next session. Call it after `close`. Returns `false` if it fails, so
+    /// that any instance may take the stream.
+    async fn keep_for_next_session(&mut self) -> bool;
 
     /// Stores the confirmed position and disconnects. After an error, the position may not be
     /// stored.

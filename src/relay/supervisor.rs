@@ -199,10 +199,6 @@ impl<B: Backend> Relay<B> {
             match started {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
-                    self.set_ownership(match self.sink_failure {
-                        Some(_) => Ownership::LacksBroker,
-                        None => Ownership::Unowned,
-                    });
                     // Only a setback keeps the relay halted, and there can be none before the first
                     // session.
                     let stays_halted = false;

@@ -201,8 +201,8 @@ impl Source for AnySource {
         either!(self, source => source.close().await)
     }
 
-    async fn keep_for_next_session(&mut self) {
-        either!(self, source => Box::pin(source.keep_for_next_session()).await);
+    async fn keep_for_next_session(&mut self) -> bool {
+        either!(self, source => Box::pin(source.keep_for_next_session()).await)
     }
 
     async fn finish(self) -> Result<(), Failure> {

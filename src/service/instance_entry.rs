@@ -17,7 +17,7 @@ use crate::primitives::sabotage;
 use crate::relay::instances::InstanceState;
 
 /// Starts a task that updates this instance's entry whenever the relay publishes its status, until
-/// the relay ends or the returned set is dropped.
+/// the returned set is dropped.
 pub(super) fn spawn(status: Status) -> JoinSet<()> {
     let mut task = JoinSet::new();
     task.spawn(async move {
@@ -35,7 +35,7 @@ pub(super) fn spawn(status: Status) -> JoinSet<()> {
             published =
                 current.map(|current| PublishedReport::next(published.take(), current, interval));
 
-            let state = InstanceState::from(&relay.borrow().state);
+            let state = InstanceState::showing(&relay.borrow().state);
             let report = published.as_ref().and_then(|it| serde_json::to_value(&it.report).ok());
             instances.describe(state, report);
         }

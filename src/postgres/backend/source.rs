@@ -82,11 +82,15 @@ impl Source for PostgresSource {
     }
 
     /// Takes or keeps the lease, so that no standby takes over before the next session starts.
-    async fn keep_for_next_session(&mut self) {
+    async fn keep_for_next_session(&mut self) -> bool {
         match self {
             Self::Wal(wal, _) => wal.take_lease().await,
-            Self::Table(table, _) => table.keep_lease(),
-            Self::Preview(_) => {}
+            Self::Table(table, _) => {
+                table.keep_lease();
+                true
+            }
+            // A preview has no other instances.
+            Self::Preview(_) => true,
         }
     }
 

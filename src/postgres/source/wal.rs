@@ -413,18 +413,19 @@ impl Wal {
 
     /// Takes the lease. It keeps standby instances waiting after the slot is released, so that this
     /// instance can start the next session. Call this after [`Wal::close`], because every write of
-    /// the guard releases the lease.
-    pub async fn take_lease(&self) {
-        let Some(claim) = &self.claim else { return };
+    /// the guard releases the lease. Returns whether the lease was taken.
+    pub async fn take_lease(&self) -> bool {
+        let Some(claim) = &self.claim else { return false };
         let take = async {
             let session = self.subscription.connect().await?;
             lease::take(&session, claim).await
         };
         let timed_out = |_| Err(Failure::transient("timed out waiting for the server"));
         let taken = timeout(TAKE_LEASE_TIMEOUT, Box::pin(take)).await.unwrap_or_else(timed_out);
-        if let Err(failure) = taken {
+        if let Err(failure) = &taken {
             warn!(%failure, "cannot keep the slot for the next session; a standby may take it");
         }
+        taken.is_ok()
     }
 
     /// Has the reader report the confirmed position and end the stream, and waits for its result.

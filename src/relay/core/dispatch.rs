@@ -150,7 +150,13 @@ impl Dispatch {
     /// again from the beginning. Otherwise an event could reach its new partition after later
     /// events of its key.
     pub fn apply_new_lanes(&mut self) {
-        self.sinks_mut().for_each(|dispatcher| dispatcher.sink.adopt_new_lanes());
+        for dispatcher in self.sinks_mut() {
+            // An event that still waits in its former lane would arrive after its key's later ones.
+            if dispatcher.sink.has_new_lanes() {
+                dispatcher.recall_for_lost_stream();
+                dispatcher.sink.adopt_new_lanes();
+            }
+        }
     }
 
     /// Whether a topic's partition count has changed, and [`Self::apply_new_lanes`] has not applied

@@ -19,6 +19,7 @@ use crate::net::registry;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::backend::{Backend, Notice};
 use crate::relay::core::{Dispatch, Pipeline};
+use crate::relay::ownership::Ownership;
 use crate::relay::sink_test;
 use crate::relay::status::state::{BlockedDestination, SinkStatus};
 use crate::sink::start::{self, StartMode};
@@ -94,6 +95,7 @@ impl<B: Backend> Relay<B> {
         if preflight.is_err() {
             // No sink is tried, so the statuses from an earlier attempt or relay are out of date.
             self.publisher.update(|status| status.sinks.clear());
+            self.set_ownership(Ownership::Unowned);
         }
         for notice in preflight? {
             match notice {
@@ -138,9 +140,11 @@ impl<B: Backend> Relay<B> {
         let needs_broker = has_single_sink && startup_failure.is_none() && !self.has_paused_sink();
         let broker_wait =
             if needs_broker { BrokerWait::Required } else { BrokerWait::FirstAttempt };
-        self.start_sinks(broker_wait)
-            .await
-            .inspect_err(|failure| self.publish_failed_sink(failure))?;
+        if let Err(failure) = self.start_sinks(broker_wait).await {
+            self.set_ownership(Ownership::LacksBroker);
+            self.publish_failed_sink(&failure);
+            return Err(failure);
+        }
 
         let retry_jitter_seed = rand::random();
         let mut dispatch =
