@@ -37,12 +37,11 @@ async fn each_setup_problem_has_its_own_error_and_no_slot_is_created(server: Ser
     assert_eq!(report.findings("error").len(), 1, "{report:?}");
     let slot = format!("slot `{name}` confirmed up to");
     assert!(report.findings("ok").iter().any(|line| line.starts_with(&slot)), "{report:?}");
-    let grants = report.expect_finding_and_get_fix("error", &["table `pgoutbox.relay`", "42501"]);
+    let fix = report.expect_finding_and_get_fix("error", &["table `pgoutbox.relay`", "42501"]);
+    assert!(fix.starts_with("`pgoutbox init"), "{fix}");
     let output = run_command(&settings, "run", &[]).await;
-    assert!(!output.success && output.stderr.contains(code_spans(&grants)[0]), "{output:?}");
-    for grant in code_spans(&grants) {
-        database.sql().run(grant).await;
-    }
+    assert!(!output.success && output.stderr.contains("fix: `pgoutbox init"), "{output:?}");
+    init(&database, &settings, &[]).await;
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
     // Neither a slot of another database nor a physical slot can be used.
