@@ -43,8 +43,9 @@ async fn unreadable_state_is_critical_only_if_delivery_stops(fixture: Fixture) -
         })
         .await;
 
-    // Apply the reported fix, by running the statements that it has between backticks.
-    fixture.run_sql(&code_spans(status["problems"][0]["fix"].as_str().unwrap()).join(";")).await;
+    let fix = status["problems"][0]["fix"].as_str().unwrap();
+    expect_equal(&code_spans(fix)[0].starts_with("pgoutbox init"), &true)?;
+    fixture.admin_command(&["init"]);
     relay.wait_status("the recovery", |status| status["state_error"].is_null()).await;
     expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
