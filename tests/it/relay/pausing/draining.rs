@@ -41,7 +41,8 @@ async fn a_pause_warns_of_an_event_in_doubt_until_the_sink_delivers_again(server
 async fn a_request_of_an_ended_session_is_canceled_and_stays_in_doubt(server: Server) {
     let mut fixture = Fixture::new(server).await;
     fixture.settings = fixture.settings.clone().with_short_waits();
-    fixture.configure("sinks.billing.http.timeout", "10m");
+    // The request outlasts its session, and its key then waits until it would have timed out.
+    fixture.configure("sinks.billing.http.timeout", "30s");
     let mut relay = fixture.init_and_start().await;
     fixture.billing.hold_responses();
     fixture.database.insert("invoice", "a", 1).await;
