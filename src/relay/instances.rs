@@ -35,7 +35,7 @@ pub use self::roster::{
 pub use self::token::StoredToken;
 use super::ownership::Ownership;
 use super::pause::PausedSink;
-use super::status::state::SinkStatus;
+use super::status::state::{SinkStatus, State};
 use crate::primitives::host;
 
 /// What this process knows of itself and of the other instances. Clones share their state, which
@@ -96,10 +96,11 @@ impl InstanceChannel {
         let view = self.view.borrow();
         let fault_ids = view.fitness_tracker.fault_ids();
         let is_fit = view.fitness_tracker.fitness == Fitness::Fit;
-        let state = if view.ownership.is_standby() && is_fit {
-            InstanceState::Standby
-        } else {
-            view.description.state.clone()
+        // Other instances decide by `Standby`, so the displayed state cannot set or keep it.
+        let state = match &view.description.state {
+            _ if view.ownership.is_standby() && is_fit => InstanceState::Standby,
+            InstanceState::Standby => InstanceState::from(&State::default()),
+            displayed => displayed.clone(),
         };
         InstanceEntry {
             state,

@@ -61,7 +61,8 @@ impl Alerts {
 
         for (index, receiver) in config.alerts.receivers.iter().cloned().enumerate() {
             let config = Arc::clone(config);
-            let (latest, status) = (self.latest.subscribe(), status.clone());
+            let latest = self.latest.subscribe();
+            let status = status.clone();
             self.tasks.spawn(receiver::run_delivery_loop(config, receiver, index, latest, status));
         }
         self.tasks.spawn(run_evaluation_loop(rules, status.clone(), self.latest.clone()));

@@ -35,7 +35,7 @@ pub(super) fn spawn(status: Status) -> JoinSet<()> {
             published =
                 current.map(|current| PublishedReport::next(published.take(), current, interval));
 
-            let state = InstanceState::showing(&relay.borrow().state);
+            let state = InstanceState::from(&relay.borrow().state);
             let report = published.as_ref().and_then(|it| serde_json::to_value(&it.report).ok());
             instances.describe(state, report);
         }

@@ -107,15 +107,12 @@ impl Default for InstanceState {
     }
 }
 
-impl InstanceState {
-    /// Returns what an entry shows for `state`. That is never [`Self::Standby`], because other
-    /// instances decide by that value, so it follows from the ownership alone.
-    pub fn showing(state: &State) -> Self {
-        let name = match state {
-            State::Standby { .. } => State::default().name(),
-            other => other.name(),
-        };
-        Self::Other(name.to_owned())
+impl From<&State> for InstanceState {
+    fn from(state: &State) -> Self {
+        match state {
+            State::Standby { .. } => Self::Standby,
+            other => Self::Other(other.name().to_owned()),
+        }
     }
 }
 
