@@ -35,8 +35,12 @@ impl Walk<'_> {
         let reason = event.event_type();
         let args = ["parked", subcommand, "--id", &id, "--key", &key, "--reason", &reason];
         let has_succeeded = self.run_command(relay, &args, timeout_ms)?.code == Some(0);
-        // Record the skip now, because retention may soon delete the stored event.
+        // Record the skip now, because retention may soon delete the stored event. It may even
+        // have done so already, so the command's success counts too.
         self.read_parked_events().unwrap_or_default();
+        if has_succeeded {
+            self.events[number].obligations.entry(relay).or_default().skipped = true;
+        }
         Ok(has_succeeded)
     }
 }
