@@ -156,6 +156,14 @@ impl InstanceChannel {
         self.update(|view| view.ownership = ownership);
     }
 
+    /// Creates the channel of an instance that has this `ownership`.
+    #[cfg(test)]
+    pub fn example(ownership: Ownership) -> Self {
+        let instances = Self::default();
+        instances.set_ownership(ownership);
+        instances
+    }
+
     /// Records that the last relay has ended, and the process is about to exit.
     pub fn leave(&self) {
         self.set_ownership(Ownership::Gone);

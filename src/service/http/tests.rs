@@ -7,6 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::relay::control::{ParkedAnswer, ParkedRequest, RequestReceiver, RequestSender};
+use crate::relay::instances::InstanceChannel;
+use crate::relay::ownership::Ownership;
 use crate::relay::status::state::RelayStatus;
 
 const ANY_PORT: SocketAddr =
@@ -302,7 +304,12 @@ async fn only_a_valid_operator_request_reaches_the_relay() {
 #[tokio::test]
 async fn a_standby_refuses_requests_and_names_the_active_instance() {
     let holder = "pid 7 (`pgoutbox:orders`)".to_owned();
-    let (_state, server) = start_server(State::Standby { holder }).await;
+    let (_state, relay) = watch::channel(RelayStatus::default());
+    let instances = InstanceChannel::example(Ownership::Standby { holder });
+    let status = Status { instances, ..Status::example(relay).unwrap() };
+    let listener = bind(ANY_PORT).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let server = TestServer { address, _server: HttpServer::start(listener, status) };
     // Any valid request would do. `refresh` has no parameters, so its JSON form is a bare string.
     let (code, body) = post(&server, TOKEN_HEADER, "\"refresh\"").await;
     assert!(code == 503 && body.contains("held by pid 7"), "{body}");
