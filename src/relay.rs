@@ -48,6 +48,8 @@ mod driver;
 mod sink_test;
 mod supervisor;
 
-pub use lasting::{LastingState, LeaseOwner};
+pub use lasting::LastingState;
+#[cfg(feature = "cassandra")]
+pub use lasting::LeaseOwner;
 pub use stop::{StopRequest, StopSignal};
 pub use supervisor::{Options, Relay};

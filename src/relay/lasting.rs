@@ -3,8 +3,10 @@
 //! A reload replaces the [`Relay`](super::Relay), with its backend and its sinks. Whatever they
 //! must not forget belongs here, and not in a static or in code that copies it to the next relay.
 
+#[cfg(feature = "cassandra")]
 use std::sync::Arc;
 
+#[cfg(feature = "cassandra")]
 use parking_lot::Mutex;
 
 use super::instances::InstanceChannel;
@@ -28,6 +30,7 @@ pub struct LastingState {
     pub journal: Journal,
     /// What this process knows of the relay's instances.
     pub instances: InstanceChannel,
+    #[cfg(feature = "cassandra")]
     pub lease_owner: LeaseOwner,
     pub(super) publisher: Publisher,
     pub(super) topic_losses: TopicLosses,
@@ -42,6 +45,7 @@ impl Default for LastingState {
             publisher: Publisher::new(journal.clone()),
             journal,
             instances: InstanceChannel::default(),
+            #[cfg(feature = "cassandra")]
             lease_owner: LeaseOwner::default(),
             topic_losses: TopicLosses::default(),
         }
@@ -50,9 +54,11 @@ impl Default for LastingState {
 
 /// The owner ID with which this process last tried to take a lease. If the lease still has that
 /// owner, the process can take it again without waiting for it to expire. Clones share the ID.
+#[cfg(feature = "cassandra")]
 #[derive(Clone, Debug, Default)]
 pub struct LeaseOwner(Arc<Mutex<Option<String>>>);
 
+#[cfg(feature = "cassandra")]
 impl LeaseOwner {
     pub fn get(&self) -> Option<String> {
         self.0.lock().clone()
