@@ -102,16 +102,20 @@ fn save(name: &str, picture: &[u8]) {
     fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name), picture).unwrap();
 }
 
-/// Returns what `pgoutbox status` prints on a terminal, including its ANSI color codes.
+/// Returns what `pgoutbox status` prints on a terminal, including its ANSI color codes. The web
+/// UI's link has the default port and no token.
 fn status_on_terminal(settings: &Settings) -> String {
-    let url = format!("http://127.0.0.1:{}", settings.http_port());
-    let shell =
-        format!("stty columns 118 && '{}' status --relay {url}", env!("CARGO_BIN_EXE_pgoutbox"));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, settings.text()).unwrap();
+    let program = env!("CARGO_BIN_EXE_pgoutbox");
+    let shell = format!("stty columns 118 && '{program}' status -c '{}'", file.path().display());
     // util-linux's `script` runs the command on a pseudo-terminal, whose width `stty` sets.
     let mut script = Command::new("script");
     script.args(["--quiet", "--command", &shell, "/dev/null"]).env_remove("NO_COLOR");
     let output = script.output().unwrap();
-    String::from_utf8(output.stdout).unwrap().replace('\r', "")
+    let text = String::from_utf8(output.stdout).unwrap().replace('\r', "");
+    let link = regex::Regex::new(r":\d+/#token=[^\s\x1b]+").unwrap();
+    link.replace(&text, ":7432/#token=…").into_owned()
 }
 
 /// Renders terminal output as an HTML page, and converts the ANSI codes for green, yellow and red.
