@@ -108,6 +108,18 @@ pub struct RecordOffset {
     pub offset: u64,
 }
 
+/// Whether the broker already has an event from an earlier session. See [`SinkClient::find`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lookup {
+    /// The broker has this record of the event. The relay settles the event without sending it.
+    Found(RecordOffset),
+    /// The event must be sent. This is also the answer in any doubt.
+    Absent,
+    /// The sink does not know yet. The relay offers no event of the lane until the sink sends
+    /// [`SinkUpdate::Relane`] for it, which it must do within a bounded time.
+    Wait,
+}
+
 /// A Kafka record, as its receipt describes it.
 #[derive(Clone, Debug)]
 pub struct ReceiptedRecord {
@@ -169,7 +181,7 @@ pub enum SinkUpdate {
     Room,
     /// The relay must call [`SinkClient::lane`] again for the events that wait in this lane,
     /// because the answer may have changed. For example, a topic's partitions have become
-    /// known, or the topic accepts events again.
+    /// known, or the topic accepts events again. It also ends a [`Lookup::Wait`].
     Relane(Lane),
     /// A destination, or with `None` the whole sink, accepts no events. This replaces an earlier
     /// update for the same destination. The failure's class says whether that blocks or halts
@@ -265,6 +277,10 @@ pub struct SinkDiagnostics {
 pub enum SessionNews<'a> {
     /// A session begins, and none of its events is enqueued yet.
     Began(&'a DeduplicationScope),
+    /// No candidate for [`SinkClient::find`] remains in this session, or the session has ended. The
+    /// relay does not call `find` again before the next `Began`, and no lane waits for an answer.
+    /// This news may be repeated.
+    CaughtUp,
     /// The latest record of each Kafka partition, of all sinks, so that a sink can notice a topic
     /// that no longer has it. They were acknowledged before the session began.
     LatestRecords(&'a [ReceiptedRecord]),
@@ -272,6 +288,9 @@ pub enum SessionNews<'a> {
     /// would be sent again if the session ended now, so the Kafka sink must not
     /// [retire](crate::sink::kafka) their topics yet.
     UnconfirmedAge(Duration),
+    /// An operator has fixed something, so every backoff ends. The relay then enqueues the events
+    /// to retry.
+    RetryRequested,
 }
 
 /// Why the relay takes deliveries back from a sink. Each reason asks for more than those before it.
@@ -326,6 +345,20 @@ pub trait SinkClient: Debug + Send + Sync {
     /// arrive after later ones of its key.
     fn adopt_new_lanes(&mut self) {}
 
+    /// Says, without blocking, whether an earlier session has already delivered the event. From
+    /// [`SessionNews::Began`] to [`SessionNews::CaughtUp`], the relay asks about every event just
+    /// before it would enqueue it, in the lane's order.
+    ///
+    /// Only a *candidate* may be found: an event from the stream that an earlier session may have
+    /// read, and that the relay does not repeat on purpose. The sink also sees the other events,
+    /// because once an event is sent, all later ones of its key must be sent too.
+    ///
+    /// The relay asks again about an absent event that it could not enqueue, or must enqueue again.
+    /// The event must then still be absent.
+    fn find(&mut self, _lane: Lane, _event: &RoutedEvent, _is_candidate: bool) -> Lookup {
+        Lookup::Absent
+    }
+
     /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there
     /// is no room now, in which case a [`SinkUpdate::Room`] or [`SinkUpdate::Reset`] follows. A
     /// sink that ever resets must ask [`Mailbox::admit`] first.
@@ -334,10 +367,6 @@ pub trait SinkClient: Debug + Send + Sync {
     /// Signals that the relay has no more events to enqueue for now, so that the sink can send
     /// those it has buffered.
     fn end_batch(&mut self) {}
-
-    /// Ends every backoff, because an operator has fixed something. The relay then enqueues the
-    /// events to retry.
-    fn cancel_backoff(&mut self) {}
 
     /// Takes deliveries back from the client, without blocking. If that gives up any, a
     /// [`SinkUpdate::Reset`] follows once the client will transmit none of them again.
