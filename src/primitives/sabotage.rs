@@ -137,6 +137,14 @@ pub enum Fault {
     PipelineOldRecords,
     /// Takes a Kafka delivery report without an offset as proof of delivery.
     TrustMissingOffset,
+    /// Does not raise a key's floor at a repeat in a Kafka partition's tail, so that the key can
+    /// end on an old event.
+    IgnoreFloor,
+    /// Uses a Kafka partition's tail although it was not read to its end.
+    EndTailEarly,
+    /// Counts a late record in a Kafka partition's tail with its send time, instead of the event's
+    /// own time.
+    TrustSendTime,
     /// Treats an event as delivered although RabbitMQ has returned it as unroutable.
     IgnoreReturn,
     /// Treats an event as delivered although RabbitMQ has rejected it with a nack.

@@ -61,6 +61,7 @@
 //! | `losses` | The list of topics that have lost records |
 //! | `merging` | The switch for our patch to librdkafka, which merges Produce requests |
 //! | `monitor`, `monitor_shell` | Deciding which topics accept events, and running that state machine in the driver |
+//! | `outgoing` | The record that is written for an event |
 //! | `partition` | Mapping keys to partitions, and partitions to lanes |
 //! | `pipelining` | Buffering events where a broker that has forgotten the producer could reorder its batches |
 //! | `pool` | Assigning partitions to producers, and deciding when to resize or replace the producers |
@@ -78,6 +79,7 @@
 //! | `start` | Connecting the first producer, and spawning the driver |
 //! | `statistics` | Reading librdkafka's statistics |
 //! | `submission` | Giving events to the producers when `pipelining` allows it |
+//! | `tails`, `tail_reader` | Deciding which events a partition already has, and reading its last records for that |
 //! | `throttle` | How long brokers delay requests to enforce a quota |
 //! | `time` | Predicting whether a topic will reject an event's timestamp |
 //! | `topic` | The table of the sink's topics, and the state of each |
@@ -104,6 +106,7 @@ mod losses;
 mod merging;
 mod monitor;
 mod monitor_shell;
+mod outgoing;
 mod partition;
 pub mod pipelining;
 mod pool;
@@ -112,7 +115,7 @@ mod producers;
 mod properties;
 mod replacement;
 mod replication;
-mod retention;
+pub mod retention;
 mod safe_settings;
 mod settings;
 mod shared;
@@ -123,6 +126,7 @@ mod sockets;
 mod start;
 mod statistics;
 mod submission;
+pub mod tails;
 mod throttle;
 mod time;
 mod token;
@@ -138,12 +142,9 @@ use std::sync::atomic::Ordering;
 use std::thread::Thread;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::BaseRecord;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -151,9 +152,8 @@ use self::driver::ActivePool;
 use self::failures::FailedDelivery;
 pub use self::identity::ClusterIdentity;
 pub use self::losses::TopicLosses;
-use self::producer::Producer;
-pub use self::retention::ORIGINAL_TIMESTAMP_HEADER;
-use self::retention::RecordTime;
+use self::outgoing::OutgoingRecord;
+pub use self::retention::{ORIGINAL_TIMESTAMP_HEADER, RecordTime};
 use self::shared::Shared;
 use self::size::SizeVerdict;
 pub use self::start::KafkaStartOptions;
@@ -386,7 +386,7 @@ impl SinkClient for KafkaSink {
         let now_ms = now_ms();
         let retention = topic.lock().retention;
         let time = RecordTime::choose(event, retention, now_ms);
-        let size = size(event, &time);
+        let size = OutgoingRecord::new(event, &time).size();
         if let Some(failure) = self.local_rejection(topic, partition, event, &time, size) {
             self.reject(id, failure);
             return true;
@@ -492,53 +492,6 @@ impl fmt::Debug for KafkaSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KafkaSink").field("name", &self.shared.name).finish_non_exhaustive()
     }
-}
-
-/// Passes an event to librdkafka. Its delivery report will carry `id`.
-fn send(
-    producer: &Producer,
-    id: DeliveryId,
-    event: &RoutedEvent,
-    time: &RecordTime,
-    topic: &str,
-    partition: u32,
-) -> Result<(), Code> {
-    let record = BaseRecord {
-        topic,
-        partition: Some(i32::try_from(partition).unwrap_or(i32::MAX)),
-        payload: event.value.as_deref(),
-        key: event.key.as_deref(),
-        timestamp: time.timestamp_ms,
-        headers: headers(event, time),
-        #[expect(clippy::cast_possible_truncation, reason = "ids count up from 0")]
-        delivery_opaque: id.0 as usize,
-    };
-    producer.send(record).map_err(|(error, _)| error::code(&error))
-}
-
-/// Returns the size in bytes of a batch that holds only this event.
-fn size(event: &RoutedEvent, time: &RecordTime) -> usize {
-    let length = |bytes: Option<&Bytes>| bytes.map(Bytes::len);
-    let own_headers = event.headers.iter().map(|(name, value)| (name.len(), length(value)));
-    let time_header = time.header().map(|(name, value)| (name.len(), Some(value.len())));
-    let headers = own_headers.chain(time_header);
-    size::batch_of_one(length(event.key.as_ref()), length(event.value.as_ref()), headers)
-}
-
-fn headers(event: &RoutedEvent, time: &RecordTime) -> Option<OwnedHeaders> {
-    let time_header = time.header();
-    let count = event.headers.values.len() + usize::from(time_header.is_some());
-    if count == 0 {
-        return None;
-    }
-    let mut headers = OwnedHeaders::new_with_capacity(count);
-    for (key, value) in event.headers.iter() {
-        headers = headers.insert(Header { key, value: value.map(|value| &**value) });
-    }
-    if let Some((key, value)) = time_header {
-        headers = headers.insert(Header { key, value: Some(value) });
-    }
-    Some(headers)
 }
 
 /// Returns the current time in the unit of a record's timestamp.

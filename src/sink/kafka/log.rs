@@ -28,7 +28,7 @@ use super::admin::QuietContext;
 use super::cluster::{ErrorContext, run_blocking};
 use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
-use super::{ORIGINAL_TIMESTAMP_HEADER, error, partition, properties};
+use super::{ORIGINAL_TIMESTAMP_HEADER, error, partition, properties, retention};
 use crate::config::KafkaConfig;
 use crate::primitives::failure::Failure;
 
@@ -348,9 +348,7 @@ impl TopicRecord {
 fn original_timestamp(message: &BorrowedMessage<'_>) -> Option<i64> {
     let headers = message.headers()?.iter();
     let value = headers.filter(|header| header.key == ORIGINAL_TIMESTAMP_HEADER).last()?.value?;
-    let millis: i64 = str::from_utf8(value).ok()?.parse().ok()?;
-    // Callers convert the time to microseconds.
-    millis.checked_mul(1000).is_some().then_some(millis)
+    retention::parse_original_timestamp(value)
 }
 
 /// Returns for each span the offset of its first record at or after `time_ms`, or its end if it has

@@ -31,7 +31,7 @@ const MAX_DECIMAL_LENGTH: usize = 20;
 
 /// How long a topic keeps a record after the record's timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Retention {
+pub enum Retention {
     /// The topic's settings could not be read.
     #[default]
     Unknown,
@@ -69,16 +69,16 @@ impl Retention {
 
 /// The time with which an event is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RecordTime {
+pub struct RecordTime {
     /// The record's timestamp. With `None`, librdkafka uses the current time.
-    pub(super) timestamp_ms: Option<i64>,
+    pub timestamp_ms: Option<i64>,
     /// The value of [`ORIGINAL_TIMESTAMP_HEADER`], if the event is late.
     original: Option<DecimalText>,
 }
 
 impl RecordTime {
     /// Chooses the time for sending `event` at `now_ms` to a topic with this `retention`.
-    pub(super) fn choose(event: &RoutedEvent, retention: Retention, now_ms: i64) -> Self {
+    pub fn choose(event: &RoutedEvent, retention: Retention, now_ms: i64) -> Self {
         let Some(micros) = event.timestamp_micros else {
             return Self { timestamp_ms: None, original: None };
         };
@@ -104,6 +104,13 @@ impl RecordTime {
         let original = self.original.as_ref()?;
         Some((ORIGINAL_TIMESTAMP_HEADER, original.as_bytes()))
     }
+}
+
+/// Parses a value of [`ORIGINAL_TIMESTAMP_HEADER`]. A time that cannot be converted to microseconds
+/// is invalid.
+pub(super) fn parse_original_timestamp(value: &[u8]) -> Option<i64> {
+    let millis: i64 = str::from_utf8(value).ok()?.parse().ok()?;
+    millis.checked_mul(1000).is_some().then_some(millis)
 }
 
 /// A number as text, which needs no allocation.

@@ -17,12 +17,13 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
 use super::buffered::BufferedRecord;
+use super::outgoing::OutgoingRecord;
 use super::pipelining::{BatchLimit, RecordSummary};
 use super::producer::Producer;
 use super::producers::Producers;
 use super::retention::RecordTime;
 use super::shared::Shared;
-use super::{now_ms, partition, send};
+use super::{now_ms, partition};
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, Lane};
 
@@ -52,7 +53,7 @@ impl Producers {
         let mut pipelines = self.deliveries.pipelines.lock();
         if pipelines.may_send(lane, now_ms) {
             let (_, partition) = partition::topic_and_partition(lane);
-            send(producer, id, event, &time, topic, partition)?;
+            OutgoingRecord::new(event, &time).send(producer, id, topic, partition)?;
             pipelines.on_sent(lane, summary, now_ms);
             return Ok(());
         }
@@ -122,7 +123,7 @@ impl Producers {
                 return false;
             }
             let BufferedRecord { topic, event, time, .. } = buffered;
-            match send(producer, record.id, event, time, topic, partition) {
+            match OutgoingRecord::new(event, time).send(producer, record.id, topic, partition) {
                 Ok(()) => true,
                 Err(Code::QueueFull) => false,
                 // Returning `true` removes the event from the buffer. It is then treated like
