@@ -56,20 +56,24 @@ pub async fn is_own(session: &SqlSession, name: &str) -> Result<bool, Failure> {
     Ok(session.query_opt("reading the polling lease", sql, &[&name, &me]).await?.is_some())
 }
 
-/// Gives this process the lease for [`LEASE_DURATION`], unless the session of `claim` is fenced.
+/// Gives this process the lease for [`LEASE_DURATION`]. Fails if the session of `claim` is fenced.
 pub async fn take(session: &SqlSession, claim: &EpochClaim) -> Result<(), Failure> {
     // A local commit does not wait for a synchronous standby.
     let sql = format!(
         "SET LOCAL synchronous_commit = local;
          UPDATE pgoutbox.relay SET held_by = {}, held_until = clock_timestamp() + interval '{} seconds'
-         WHERE slot = {} AND epoch = {} AND {}",
+         WHERE slot = {} AND epoch = {} AND {} RETURNING slot",
         literal(&ThisProcess::new().name),
         LEASE_DURATION.as_secs(),
         literal(&claim.slot),
         claim.epoch,
         claim.server_run.condition()
     );
-    session.batch("taking the lease", &sql).await
+    if session.has_rows("taking the lease", Limits::INHERITED, &sql).await? {
+        Ok(())
+    } else {
+        Err(Failure::transient("another session has taken over, or the server has restarted"))
+    }
 }
 
 /// Releases the lease of the relay `name`, if this process holds it. No event may be in flight.

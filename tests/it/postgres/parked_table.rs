@@ -27,7 +27,7 @@ use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple
 use pgoutbox::internals::parked::{
     self, EPOCH_LOST, EpochClaim, ParkedEvent, ParkedState, ParkedTotals, Place, Refusal,
 };
-use pgoutbox::internals::postgres::{self, SqlSession};
+use pgoutbox::internals::postgres::{self, SqlSession, lease};
 use pgoutbox::internals::timestamp::Timestamp;
 
 use crate::support::{Database, Relay, Server, Settings, Sql, Topics, kafka_brokers};
@@ -39,6 +39,7 @@ const AMPLE_PAGE_ROWS: usize = 9;
 
 on_postgres!(
     only_the_latest_holder_can_write,
+    only_the_latest_holder_can_take_the_lease,
     a_key_is_read_in_order_and_in_pages,
     each_event_without_a_key_has_its_own_queue,
     an_event_that_is_parked_twice_is_stored_once,
@@ -352,4 +353,18 @@ async fn check_reports_a_missing_privilege_or_table_and_init_restores_it(server:
     Relay::init(&settings, &database.admin_url());
     let output = check();
     assert!(!output.contains("pgoutbox.parked"), "{output}");
+}
+
+/// A session that reopens leaves its events in the sinks' clients if it believes that it has the
+/// lease.
+async fn only_the_latest_holder_can_take_the_lease(server: Server) {
+    let Fixture { database: _database, session, claim: former_holder, .. } =
+        Fixture::new(server).await;
+    let next_holder = EpochClaim::take(&session, SLOT).await.unwrap();
+
+    lease::take(&session, &former_holder).await.unwrap_err();
+    assert!(!lease::is_own(&session, SLOT).await.unwrap());
+
+    lease::take(&session, &next_holder).await.unwrap();
+    assert!(lease::is_own(&session, SLOT).await.unwrap());
 }
