@@ -42,7 +42,11 @@ struct Contents {
     is_connected: AtomicBool,
     /// The sequence number of the last update that the relay must take before it may send.
     barrier: AtomicU64,
+    /// Whether the sink has declined an event because it was full, and has not reported room
+    /// since.
+    owes_room: AtomicBool,
     recalls: Mutex<Recalls>,
+    recall_ended: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +109,21 @@ impl Mailbox {
         admits
     }
 
+    /// Like [`Mailbox::admit`], for a sink that can be full. Such a sink must pass on
+    /// [`Mailbox::owed_room`] whenever it gains room.
+    pub fn admit_if(&self, has_room: bool) -> bool {
+        if !has_room {
+            self.contents.owes_room.store(true, Ordering::Relaxed);
+        }
+        has_room && self.admit()
+    }
+
+    /// Returns a [`SinkUpdate::Room`] if the sink has declined an event for lack of room since the
+    /// last call. Call it under the same lock as [`Mailbox::admit_if`].
+    pub fn owed_room(&self) -> Option<SinkUpdate> {
+        self.contents.owes_room.swap(false, Ordering::Relaxed).then_some(SinkUpdate::Room)
+    }
+
     /// Appends updates that the relay must take before another event is admitted. They must include
     /// a [`SinkUpdate::Room`] or [`SinkUpdate::Reset`], which makes it offer its events again.
     pub fn put_barrier(&self, updates: impl IntoIterator<Item = SinkUpdate>) {
@@ -148,10 +167,20 @@ impl Mailbox {
     /// Ends the pending recall, if any, because the client will transmit no recalled event again. A
     /// sink that has given up deliveries must close first, so that their reset precedes new events.
     pub fn end_recall(&self) {
-        let was_recalling = self.contents.recalls.lock().pending.take().is_some();
+        if self.contents.recalls.lock().pending.take().is_none() {
+            return;
+        }
+        self.contents.recall_ended.notify_one();
         // An event may have been declined meanwhile. A closed sink reports room when it opens.
-        if was_recalling && !self.is_closed() {
+        if !self.is_closed() {
             self.put(SinkUpdate::Room);
+        }
+    }
+
+    /// Waits until no recall is pending. This is cancel safe. Only one task may wait at a time.
+    pub async fn wait_until_recalled(&self) {
+        while self.pending_recall().is_some() {
+            self.contents.recall_ended.notified().await;
         }
     }
 
@@ -198,6 +227,10 @@ impl Mailbox {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     // `SinkUpdate::Room` stands for any update in these tests.
@@ -264,6 +297,31 @@ mod tests {
         }
         assert!(mailbox.admit());
         assert!(mailbox.begin_recall(Recall::Outage));
+    }
+
+    #[test]
+    fn the_end_of_a_recall_wakes_the_relay_even_if_the_sink_is_closed() {
+        let mailbox = Mailbox::default();
+        // The end of an earlier recall must not count for the next one.
+        mailbox.begin_recall(Recall::Outage);
+        mailbox.end_recall();
+
+        mailbox.begin_recall(Recall::LostStream);
+        let mut waiting = pin!(mailbox.wait_until_recalled());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        mailbox.close();
+        mailbox.end_recall();
+        assert!(waiting.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_sink_owes_one_report_of_room_after_it_was_full() {
+        let mailbox = Mailbox::default();
+        assert!(mailbox.admit_if(/* has_room */ true));
+        assert!(mailbox.owed_room().is_none());
+        assert!(!mailbox.admit_if(/* has_room */ false));
+        assert!(matches!(mailbox.owed_room(), Some(SinkUpdate::Room)));
+        assert!(mailbox.owed_room().is_none());
     }
 
     #[tokio::test]

@@ -182,10 +182,10 @@ impl Pool {
         self.must_time_out_early = true;
     }
 
-    /// Returns the index of the producer for a partition's next event, or `None` if the mailbox
-    /// does not admit it. `leader` is the broker ID of the partition's leader.
-    pub(super) fn admit(&mut self, lane: Lane, leader: i32) -> Option<usize> {
-        self.mailbox.admit().then(|| self.assignment.producer_for(lane, leader))
+    /// Returns the index of the producer for a partition's next event, which the mailbox must have
+    /// admitted. `leader` is the broker ID of the partition's leader.
+    pub(super) fn producer_for(&mut self, lane: Lane, leader: i32) -> usize {
+        self.assignment.producer_for(lane, leader)
     }
 
     /// Records that an event of `bytes` is in flight, and returns whether the driver was idle and

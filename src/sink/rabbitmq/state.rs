@@ -81,9 +81,6 @@ pub(super) struct PublishState {
     limits: MessageLimits,
     phase: Phase,
     mailbox: Mailbox,
-    /// Whether a message was refused because too many were in flight, so that the relay waits for
-    /// `SinkUpdate::Room`.
-    awaits_room: bool,
     /// The messages from the relay that are not published yet, oldest first. They are new, or wait
     /// because of a probe.
     accepted: Vec<AmqpMessage>,
@@ -125,7 +122,6 @@ impl PublishState {
             limits,
             phase: Phase::Open,
             mailbox,
-            awaits_room: false,
             accepted: Vec::new(),
             probe: None,
             has_abandoned_probe: false,
@@ -152,16 +148,9 @@ impl PublishState {
     /// Decides whether the relay may add a message to its batch, and if so returns the size limits
     /// for that message. If it returns `None`, a later `SinkUpdate::Room` or reset tells the relay
     /// to try again.
-    pub(super) fn admit(&mut self, batch_len: usize) -> Option<MessageLimits> {
-        if !self.mailbox.admit() {
-            return None;
-        }
+    pub(super) fn admit(&self, batch_len: usize) -> Option<MessageLimits> {
         let has_room = self.in_flight() + batch_len < self.settings.max_in_flight;
-        if !has_room {
-            self.awaits_room = true;
-            return None;
-        }
-        Some(self.limits)
+        self.mailbox.admit_if(has_room).then_some(self.limits)
     }
 
     /// Takes the admitted messages out of `batch` to publish them. If the channel has closed since
@@ -391,10 +380,7 @@ impl PublishState {
             self.retries = 0;
         }
         self.updates.push(SinkUpdate::Outcome(id, outcome));
-        if self.awaits_room {
-            self.awaits_room = false;
-            self.updates.push(SinkUpdate::Room);
-        }
+        self.updates.extend(self.mailbox.owed_room());
     }
 
     /// Drops the connection if the oldest confirm is overdue. Also forgets the messages that were

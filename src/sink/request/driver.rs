@@ -101,7 +101,6 @@ impl<C: Connector> RequestDriver<C> {
         loop {
             sabotage::panic_if_requested("request_driver");
             if self.inbox.mailbox.pending_recall().is_some() {
-                self.inbox.mailbox.put_all(updates.drain(..));
                 if events_in_flight > 0 || !self.inbox.is_empty() {
                     // Dropping the futures cancels their requests.
                     return;
@@ -127,36 +126,30 @@ impl<C: Connector> RequestDriver<C> {
                     batches.push(self.send_batch(connection, batch));
                 }
             }
-            self.inbox.mailbox.put_all(updates.drain(..));
             if events_in_flight == 0 && (must_reconnect || self.inbox.is_finishing()) {
                 return;
             }
+
+            let on_reply = |(id, reply): (DeliveryId, Reply)| {
+                must_reconnect |= matches!(reply, Reply::Unreachable(_));
+                events_in_flight -= 1;
+                (id, reply.into_outcome())
+            };
             tokio::select! {
                 Some(first) = singles.next() => {
                     // Collect the other replies that have arrived too, to report them in one batch.
                     let ready = iter::from_fn(|| singles.next().now_or_never().flatten());
-                    for (id, reply) in iter::once(first).chain(ready) {
-                        if matches!(reply, Reply::Unreachable(_)) {
-                            must_reconnect = true;
-                        }
-                        events_in_flight -= 1;
-                        updates.push(SinkUpdate::Outcome(id, reply.into_outcome()));
-                    }
+                    let outcomes = iter::once(first).chain(ready).map(on_reply);
+                    updates.extend(outcomes.map(|(id, outcome)| SinkUpdate::Outcome(id, outcome)));
                 }
                 Some(replies) = batches.next(), if C::MAX_BATCH_EVENTS > 1 => {
-                    let mut outcomes = Vec::with_capacity(replies.len());
-                    for (id, reply) in replies {
-                        if matches!(reply, Reply::Unreachable(_)) {
-                            must_reconnect = true;
-                        }
-                        events_in_flight -= 1;
-                        outcomes.push((id, reply.into_outcome()));
-                    }
+                    let outcomes = replies.into_iter().map(on_reply).collect();
                     updates.extend(SinkUpdate::of_request(outcomes));
                 }
                 () = self.inbox.work_available.notified() => {}
                 () = &mut closed => return,
             }
+            self.inbox.mailbox.put_all(updates.drain(..));
         }
     }
 

@@ -36,8 +36,6 @@ struct InboxState {
     /// flushes in one request. If an event is likely to fail, the relay can thus keep it out of
     /// the other events' request by flushing it separately. It stays empty without batches.
     flush_sizes: VecDeque<usize>,
-    /// Whether `push` has declined an event, so that the relay waits for `SinkUpdate::Room`.
-    must_report_room: bool,
     /// Whether the driver was told to end once it is idle.
     is_finishing: bool,
 }
@@ -78,16 +76,14 @@ impl RequestInbox {
     /// Queues an event. Returns `false` if the inbox is full, or the mailbox does not admit it.
     pub(super) fn push(&self, id: DeliveryId, event: &RoutedEvent) -> bool {
         let mut state = self.state.lock();
-        let has_room = state.queue.len() < self.capacity && self.mailbox.admit();
-        if has_room {
-            state.queue.push_back((id, event.clone()));
-            if self.batch_size > 1 {
-                state.unflushed_events += 1;
-            }
-        } else {
-            state.must_report_room = true;
+        if !self.mailbox.admit_if(state.queue.len() < self.capacity) {
+            return false;
         }
-        has_room
+        state.queue.push_back((id, event.clone()));
+        if self.batch_size > 1 {
+            state.unflushed_events += 1;
+        }
+        true
     }
 
     /// Lets the driver take all queued events, and wakes it.
@@ -107,9 +103,8 @@ impl RequestInbox {
         } else {
             max_events.min(state.queue.len())
         };
-        if count > 0 && state.must_report_room {
-            state.must_report_room = false;
-            self.mailbox.put(SinkUpdate::Room);
+        if count > 0 {
+            self.mailbox.put_all(self.mailbox.owed_room());
         }
         state.queue.drain(..count).collect()
     }

@@ -100,10 +100,11 @@ impl Model {
     fn send(&mut self, partition: u32, leader: i32) {
         let topic_index = 0;
         let lane = lane(topic_index, partition);
-        let Some(producer) = self.pool.admit(lane, leader) else {
+        if !self.mailbox.admit() {
             self.is_relay_waiting = true;
             return;
-        };
+        }
+        let producer = self.pool.producer_for(lane, leader);
         // New producers must get no event before the relay has taken the reset update, which
         // restarts its slow start.
         assert!(!self.are_producers_closed && !self.has_unread_reset, "sent before the slow start");
@@ -276,7 +277,7 @@ proptest! {
             model.observed.accepts_events = true;
             model.step(100, 0);
             model.take_updates();
-            if !model.is_relay_waiting && model.pool.admit(lane(0, 0), LEADER).is_some() {
+            if !model.is_relay_waiting && model.mailbox.admit() {
                 has_resumed = true;
                 break;
             }
@@ -287,7 +288,7 @@ proptest! {
         model.pool.request_stop(model.now);
         prop_assert_eq!(model.pool.step(model.observed, model.now), Action::Stop(model.now));
         model.take_updates();
-        prop_assert_eq!(model.pool.admit(lane(0, 0), LEADER), None);
+        prop_assert!(!model.mailbox.admit());
     }
 
     #[test]

@@ -140,9 +140,10 @@ impl SlowBrokerModel {
                 && (partition.has_ended_slow_start || partition.unacknowledged == 0)
             {
                 // The pool declines the event during a drain.
-                let Some(producer) = self.pool.admit(lane_of(index), LEADER) else {
+                if !self.pool.mailbox.admit() {
                     return;
-                };
+                }
+                let producer = self.pool.producer_for(lane_of(index), LEADER);
                 let producer = &mut self.producers[producer];
                 if !producer.partitions.contains(&index) {
                     producer.partitions.push(index);
