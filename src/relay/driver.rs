@@ -5,6 +5,8 @@
 //! left to the core. `handover` empties the sinks' clients before another instance gets the stream.
 
 pub(super) mod handover;
+#[cfg(test)]
+mod tests;
 
 use std::iter;
 use std::time::Duration;
@@ -334,9 +336,9 @@ impl<'a, S: Source> Driver<'a, S> {
         // `Source::close` only prepares the stop, and `Source::finish` below disconnects. `close`
         // returns the last position that the source will still send. If there is none, the
         // default of zero leaves no position to wait for.
-        let recall = || self.core.dispatch().recall_for_lost_stream();
         let closing = Box::pin(self.source.close());
-        let final_position = recall_if_slow(closing, deadline, recall).await.unwrap_or_default();
+        let final_position =
+            recall_if_slow(closing, deadline, self.core.dispatch()).await.unwrap_or_default();
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);
 
@@ -354,9 +356,8 @@ impl<'a, S: Source> Driver<'a, S> {
             None => reopens,
         };
         if keeps_stream {
-            let recall = || self.core.dispatch().recall_for_lost_stream();
             let keeping = Box::pin(self.source.keep_for_next_session());
-            if !recall_if_slow(keeping, deadline, recall).await {
+            if !recall_if_slow(keeping, deadline, self.core.dispatch()).await {
                 recall_and_wait(self.core.dispatch()).await;
             }
             // If the process exits before that session begins, it may then release the lease.
@@ -364,8 +365,8 @@ impl<'a, S: Source> Driver<'a, S> {
         }
 
         let confirmed = self.effects.confirm;
-        let recall = || self.core.dispatch().recall_for_lost_stream();
-        let finished = recall_if_slow(Box::pin(self.source.finish()), deadline, recall).await;
+        let finishing = Box::pin(self.source.finish());
+        let finished = recall_if_slow(finishing, deadline, self.core.dispatch()).await;
         match finished {
             Ok(()) if reopens => {
                 info!(%confirmed, redeliveries, "starting a new session");

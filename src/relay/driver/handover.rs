@@ -7,41 +7,39 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 use crate::relay::core::Dispatch;
 
 /// How long a handover waits for the recall. A stuck client must not keep the stream from a
 /// standby.
-const RECALL_TIMEOUT: Duration = Duration::from_secs(3);
-const RECALL_POLL_INTERVAL: Duration = Duration::from_millis(2);
+pub(super) const RECALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the clients keep their events while the old stream closes, and again while the next one
 /// opens. They get as long after a lost source.
 pub(in crate::relay) const REOPEN_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Recalls all events, and waits for a limited time until no client will transmit any of them.
 pub(in crate::relay) async fn recall_and_wait(dispatch: &mut Dispatch) {
-    dispatch.recall_for_lost_stream();
+    dispatch.abort_deliveries();
     let deadline = Instant::now() + RECALL_TIMEOUT;
-    while dispatch.recalling_sink().is_some() && Instant::now() < deadline {
-        sleep(RECALL_POLL_INTERVAL).await;
-    }
-    if let Some(sink) = dispatch.recalling_sink() {
-        warn!(sink, "the sink has not given up its events in time; they may arrive late");
+    for (sink, mailbox) in dispatch.mailboxes() {
+        if timeout_at(deadline, mailbox.wait_until_recalled()).await.is_err() {
+            warn!(sink, "the sink has not given up its events in time; they may arrive late");
+        }
     }
 }
 
-/// Awaits `work`, and calls `recall` if that is still running at `deadline`.
+/// Awaits `work`, and recalls all events if that is still running at `deadline`.
 pub(super) async fn recall_if_slow<T>(
     work: impl Future<Output = T>,
     deadline: Instant,
-    recall: impl FnOnce(),
+    dispatch: &mut Dispatch,
 ) -> T {
     let mut work = pin!(work);
     if let Ok(result) = timeout_at(deadline, &mut work).await {
         return result;
     }
-    recall();
+    dispatch.abort_deliveries();
     work.await
 }

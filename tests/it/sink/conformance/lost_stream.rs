@@ -34,12 +34,10 @@ on_every_sink!(a_socket_retransmits_nothing: kafka, kafka_without_merged_request
 on_every_sink!(a_client_that_retries_is_caught: kafka);
 on_every_sink!(a_connection_that_stays_open_is_caught: rabbitmq);
 on_every_sink!(a_socket_that_lingers_is_caught: kafka, rabbitmq);
-on_every_sink!(a_stop_releases_the_stream_only_after_the_recall: kafka);
+on_every_sink!(a_recall_ends_although_the_broker_hangs: kafka);
 
-/// Kafka's recall runs on another thread, which logs when it has purged the producers.
-async fn a_stop_releases_the_stream_only_after_the_recall(
-    (outbox, broker_proxy, _receiver): Setup,
-) {
+/// A recall that never ended would delay each handover by its whole time limit.
+async fn a_recall_ends_although_the_broker_hangs((outbox, broker_proxy, _receiver): Setup) {
     let mut relay = Relay::streaming(&outbox.settings.clone().with("grace_period", "1s")).await;
     outbox.insert_many(0..OUTAGE_EVENTS.start).await;
     outbox.wait_settled_with_parked([]).await;
@@ -49,8 +47,7 @@ async fn a_stop_releases_the_stream_only_after_the_recall(
 
     assert!(relay.terminate().await.success());
     let log = relay.whole_log();
-    let (before_release, _) = log.split_once("stopped; unacknowledged events").expect(&log);
-    assert!(before_release.contains("replacing the producer"), "{log}");
+    assert!(log.contains("stopped; unacknowledged events"), "{log}");
     assert!(!log.contains("has not given up its events in time"), "{log}");
 }
 

@@ -1,0 +1,222 @@
+//! Tests that a session's end leaves no event in a sink's client that could arrive after later ones
+//! of its key. The clock is paused, and each test decides when the sink's recall ends.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, timeout};
+
+use super::handover::{RECALL_TIMEOUT, REOPEN_PATIENCE};
+use super::{Driver, RelayChannels, SessionOutcome};
+use crate::config::Config;
+use crate::outbox::Position;
+use crate::primitives::failure::Failure;
+use crate::primitives::metrics::Metrics;
+use crate::relay::backend::{Storage, Stream};
+use crate::relay::control::RequestSender;
+use crate::relay::core::{Dispatch, Pipeline};
+use crate::relay::pause::PauseChannel;
+use crate::relay::source::{Health, Source};
+use crate::relay::status::liveness::Liveness;
+use crate::relay::{LastingState, StopRequest, StopSignal};
+use crate::routing::RoutedEvent;
+use crate::sink::{Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Recall, SinkClient};
+
+/// What the relay has made its sink and its source do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    Recall(Recall),
+    AdoptLanes,
+    ReleaseStream,
+}
+
+const ABORT: Call = Call::Recall(Recall::LostStream);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Scenario {
+    stop: Option<StopRequest>,
+    needs_reopen: bool,
+    has_new_lanes: bool,
+    loses_lease: bool,
+}
+
+/// Serves as both the sink and the source of a session. Clones share their state.
+#[derive(Clone, Debug, Default)]
+struct Peer {
+    scenario: Scenario,
+    mailbox: Mailbox,
+    calls: Arc<Mutex<Vec<Call>>>,
+}
+
+impl SinkClient for Peer {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::streaming(LaneLimit::Unlimited)
+    }
+
+    fn has_new_lanes(&self) -> bool {
+        self.scenario.has_new_lanes
+    }
+
+    fn adopt_new_lanes(&mut self) {
+        self.calls.lock().push(Call::AdoptLanes);
+    }
+
+    fn enqueue(&mut self, _: DeliveryId, _: Lane, _: &RoutedEvent) -> bool {
+        self.mailbox.admit()
+    }
+
+    fn recall(&mut self, reason: Recall) {
+        if self.mailbox.begin_recall(reason) {
+            self.calls.lock().push(Call::Recall(reason));
+        }
+    }
+}
+
+impl Source for Peer {
+    fn confirm(&self, _: Position) {}
+
+    fn health(&self) -> Health {
+        Health { needs_reopen: self.scenario.needs_reopen, ..Health::default() }
+    }
+
+    async fn wait_for_server_shutdown(&self, _: Duration) -> Failure {
+        pending().await
+    }
+
+    async fn ended(&mut self) -> Failure {
+        pending().await
+    }
+
+    async fn close(&mut self) -> Option<Position> {
+        None
+    }
+
+    async fn keep_for_next_session(&mut self) -> bool {
+        !self.scenario.loses_lease
+    }
+
+    async fn finish(self) -> Result<(), Failure> {
+        self.calls.lock().push(Call::ReleaseStream);
+        Ok(())
+    }
+
+    async fn abort(self) {
+        self.calls.lock().push(Call::ReleaseStream);
+    }
+}
+
+impl Peer {
+    fn new(scenario: Scenario) -> Self {
+        let peer = Self { scenario, ..Self::default() };
+        peer.mailbox.set_connected(true);
+        peer
+    }
+
+    fn calls(&self) -> Vec<Call> {
+        self.calls.lock().clone()
+    }
+
+    /// Runs one session to its end, and returns the sinks with its outcome.
+    async fn run_session(&self) -> (SessionOutcome<Self>, Dispatch) {
+        let text = "source: {postgres: {url: unused, slot: unused}}
+sinks: {out: {kafka: {brokers: 'unused:1'}}}
+routes: [{sink: out, topic: orders}]";
+        let config = Config::parse(text, /* file */ None, /* env */ &|_| None).unwrap();
+        let lasting = LastingState::default();
+        let metrics = Arc::new(Metrics::new("test", ["out"]).unwrap());
+        let mut dispatch =
+            Dispatch::new(config.max_rate, lasting.journal.clone(), /* seed */ 0);
+        dispatch.add_sink(
+            "out".to_owned(),
+            Box::new(self.clone()),
+            self.mailbox.clone(),
+            metrics.sink("out").unwrap().clone(),
+            Instant::now(),
+        );
+        let mut pipeline = Pipeline::new(&config, dispatch, metrics, lasting.journal.clone());
+
+        let (stop_sender, mut stop) = StopSignal::new();
+        stop_sender.send_replace(self.scenario.stop);
+        let (_request_sender, mut requests) = RequestSender::new();
+        let channels = RelayChannels {
+            sink_updates: &Notify::new(),
+            requests: &mut requests,
+            stop: &mut stop,
+            publisher: &lasting.publisher,
+            liveness: &Liveness::new(),
+            pause_channel: &PauseChannel::default(),
+            instances: &lasting.instances,
+        };
+        let (_batch_sender, batches) = mpsc::channel(1);
+        let stream = Stream {
+            source: self.clone(),
+            batches,
+            start: Position::default(),
+            store: None,
+            storage: Storage::Ephemeral(Failure::transient("the test has no store")),
+            resender: None,
+        };
+        let driver = Driver::new(&mut pipeline, &config.sinks, channels, stream);
+        let outcome = Box::pin(driver.run()).await;
+        (outcome, pipeline.dispatch)
+    }
+}
+
+/// Asserts that a session recalls its events, keeps the stream while that lasts, and then releases
+/// it at once.
+async fn assert_releases_after_recall(scenario: Scenario) {
+    let peer = Peer::new(scenario);
+    let mut session = Box::pin(peer.run_session());
+    // A longer wait could see the recall of a reopening that merely takes too long.
+    let has_ended = timeout(REOPEN_PATIENCE / 2, &mut session).await.is_ok();
+    assert_eq!((has_ended, peer.calls()), (false, vec![ABORT]), "{scenario:?}");
+
+    let recalled_at = Instant::now();
+    peer.mailbox.end_recall();
+    session.await;
+    assert_eq!(peer.calls(), [ABORT, Call::ReleaseStream]);
+    assert_eq!(recalled_at.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_or_reload_releases_the_stream_only_after_the_recall() {
+    for request in [StopRequest::ReleaseStream, StopRequest::KeepStream] {
+        assert_releases_after_recall(Scenario { stop: Some(request), ..Scenario::default() }).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reopening_without_the_lease_releases_the_stream_only_after_the_recall() {
+    let scenario = Scenario { needs_reopen: true, loses_lease: true, ..Scenario::default() };
+    assert_releases_after_recall(scenario).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_client_keeps_the_stream_only_for_a_limited_time() {
+    let stop = Some(StopRequest::ReleaseStream);
+    let peer = Peer::new(Scenario { stop, ..Scenario::default() });
+    timeout(RECALL_TIMEOUT * 2, Box::pin(peer.run_session())).await.unwrap();
+    assert_eq!(peer.calls(), [ABORT, Call::ReleaseStream]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reopening_that_keeps_the_lease_and_its_lanes_recalls_nothing() {
+    let peer = Peer::new(Scenario { needs_reopen: true, ..Scenario::default() });
+    let (outcome, mut dispatch) = Box::pin(peer.run_session()).await;
+    assert!(matches!(outcome, SessionOutcome::Reopen));
+    dispatch.apply_new_lanes();
+    assert_eq!(peer.calls(), [Call::ReleaseStream]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reopening_recalls_its_events_before_their_keys_move_to_new_lanes() {
+    let peer = Peer::new(Scenario { has_new_lanes: true, ..Scenario::default() });
+    let (outcome, mut dispatch) = Box::pin(peer.run_session()).await;
+    assert!(matches!(outcome, SessionOutcome::Reopen));
+    dispatch.apply_new_lanes();
+    assert_eq!(peer.calls(), [Call::ReleaseStream, ABORT, Call::AdoptLanes]);
+    assert!(!peer.mailbox.admit(), "a new lane could overtake the former one");
+}
