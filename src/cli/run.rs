@@ -273,7 +273,7 @@ async fn run_relay(
         let summary = discovered.startup_summary(plan, config.http_listen.map(link_to));
         tokio::spawn(direct::report_progress(
             relay.status(),
-            relay.journal.clone(),
+            relay.lasting.journal.clone(),
             summary,
             discovered.sink_address(),
         ));

@@ -32,14 +32,12 @@ use super::control::{RequestReceiver, RequestSender};
 use super::core::Pipeline;
 use super::driver::handover::{REOPEN_PATIENCE, recall_and_wait};
 use super::driver::{Driver, RelayChannels, SessionOutcome};
-use super::instances::{InstanceChannel, TestedFault};
+use super::instances::TestedFault;
 use super::lasting::LastingState;
 use super::ownership::{Holder, Ownership};
 use super::pause::PauseChannel;
 use super::sink_test;
-use super::status::journal::Journal;
 use super::status::liveness::Liveness;
-use super::status::publisher::Publisher;
 use super::status::state::{Clause, RelayStatus, ReportedFailure, State};
 use super::stop::StopSignal;
 use crate::config::{Config, OnHalt};
@@ -82,17 +80,13 @@ pub struct Options {
 pub struct Relay<B> {
     pub config: Config,
     pub backend: B,
-    /// What outlasts this relay. `journal`, `publisher` and `instances` are handles to its parts,
-    /// and `metrics` adds to its counters.
+    /// What outlasts this relay. `metrics` adds to its counters.
     pub lasting: Arc<LastingState>,
     pub metrics: Arc<Metrics>,
     /// The heartbeat that shows that the relay is not stuck. `liveness.beat_while(future)` awaits
     /// the future and keeps the heartbeat going meanwhile, so that a long but expected wait
     /// does not look like a hang.
     pub liveness: Liveness,
-    pub journal: Journal,
-    /// Publishes the relay's state and status to the receivers from [`Relay::status`].
-    publisher: Publisher,
     /// The queue for OpenTelemetry spans. To record spans, set it before [`Relay::run`].
     pub spans: Option<SpanQueue>,
     /// The schemas from the registries, once they are loaded.
@@ -109,7 +103,6 @@ pub struct Relay<B> {
     has_streamed: bool,
     /// See [`Options::awaits_recovery`].
     awaits_recovery: bool,
-    pub instances: InstanceChannel,
     /// The faults that the sink test before a reload has found. It is `None` without such a test.
     reload_faults: Option<Vec<TestedFault>>,
     request_sender: RequestSender,
@@ -137,13 +130,11 @@ impl<B: Backend> Relay<B> {
             })?;
         let (request_sender, requests) = RequestSender::new();
         Ok(Self {
-            publisher: lasting.publisher.clone(),
             pause_channel: backend.pause_channel(),
             config,
             backend,
             metrics: Arc::new(metrics),
             liveness: Liveness::new(),
-            journal: lasting.journal.clone(),
             spans: None,
             sink_updates: Arc::default(),
             started_sinks: Vec::new(),
@@ -151,7 +142,6 @@ impl<B: Backend> Relay<B> {
             has_streamed: options.is_reload,
             awaits_recovery: options.awaits_recovery,
             schemas: Arc::default(),
-            instances: lasting.instances.clone(),
             lasting,
             reload_faults: None,
             request_sender,
@@ -164,11 +154,11 @@ impl<B: Backend> Relay<B> {
     pub fn begin_status(&self, started_at: Timestamp) {
         let sinks = Vec::from_iter(self.config.sinks.iter().map(|(name, _)| name.as_str()));
         let group = self.config.source.group().map(str::to_owned);
-        self.publisher.begin(self.backend.cursor_name(), group, &sinks, started_at);
+        self.lasting.publisher.begin(self.backend.cursor_name(), group, &sinks, started_at);
     }
 
     pub fn status(&self) -> watch::Receiver<RelayStatus> {
-        self.publisher.subscribe()
+        self.lasting.publisher.subscribe()
     }
 
     pub fn request_sender(&self) -> RequestSender {
@@ -223,18 +213,19 @@ impl<B: Backend> Relay<B> {
     /// Makes this instance's entry describe this relay, and spawns the task that tests the sinks as
     /// needed. Dropping the returned [`JoinSet`] ends that task.
     fn join_instances(&mut self) -> JoinSet<Infallible> {
+        let instances = &self.lasting.instances;
         let digest = sabotage::config_digest().unwrap_or_else(|| self.config.digest.clone());
-        self.instances.set_config_digest(digest);
+        instances.set_config_digest(digest);
         self.set_ownership(Ownership::Unowned);
         if let Some(faults) = self.reload_faults.take() {
-            self.instances.record_test(faults);
+            instances.record_test(faults);
         }
-        sink_test::spawn(self.config.clone(), self.pause_channel.clone(), self.instances.clone())
+        sink_test::spawn(self.config.clone(), self.pause_channel.clone(), instances.clone())
     }
 
     fn set_ownership(&self, ownership: Ownership) {
-        self.instances.set_ownership(ownership.clone());
-        self.publisher.update(|status| status.ownership = ownership);
+        self.lasting.instances.set_ownership(ownership.clone());
+        self.lasting.publisher.update(|status| status.ownership = ownership);
     }
 
     /// Opens the backend and runs sessions, until the relay is stopped or must exit.
@@ -278,7 +269,7 @@ impl<B: Backend> Relay<B> {
                                 attempts = 0;
                             }
                             self.metrics.reconnects.with_label_values(&["source"]).inc();
-                            self.publisher.update(|status| status.reconnects += 1);
+                            self.lasting.publisher.update(|status| status.reconnects += 1);
 
                             // The backend closes the source, whose events are settled up to
                             // `settled`. It returns its best explanation of the failure, and
@@ -306,11 +297,10 @@ impl<B: Backend> Relay<B> {
             };
 
             // If this attempt was a reopening, the last session's events are still in the clients.
-            pipeline.dispatch.recall_for_lost_stream();
-            let Self { config, publisher, instances, pause_channel, .. } = &*self;
+            pipeline.dispatch.abort_deliveries();
             tokio::select! {
                 () = self.back_off(backoff, &mut attempts, &mut stop) => {}
-                never = report_idle(pipeline, &holder, config, pause_channel, instances, publisher) => match never {},
+                never = report_idle(pipeline, &holder, &self.config, &self.pause_channel, &self.lasting) => match never {},
             }
         }
     }
@@ -318,8 +308,8 @@ impl<B: Backend> Relay<B> {
     /// Opens the backend, and keeps the status up to date while that waits, for example for another
     /// instance's slot.
     async fn open(&mut self, pipeline: &mut Pipeline) -> Result<Opened<B::Source>, Failure> {
-        let Self { config, backend, metrics, journal, publisher, instances, pause_channel, .. } =
-            self;
+        let Self { config, backend, metrics, lasting, pause_channel, .. } = self;
+        let journal = &lasting.journal;
         let holder = &watch::Sender::new(None);
         let window = &pipeline.window().clone();
         let has_recurring_failure = pipeline.setback.is_some();
@@ -327,7 +317,7 @@ impl<B: Backend> Relay<B> {
             OpenContext { config, window, metrics, journal, has_recurring_failure, holder };
         tokio::select! {
             opened = backend.open(context) => opened,
-            never = report_idle(pipeline, holder, config, pause_channel, instances, publisher) => match never {},
+            never = report_idle(pipeline, holder, config, pause_channel, lasting) => match never {},
         }
     }
 
@@ -338,37 +328,21 @@ impl<B: Backend> Relay<B> {
         stop: &mut StopSignal,
     ) -> SessionOutcome<B::Source> {
         self.has_streamed = true;
-        self.instances.set_made_way(None);
+        self.lasting.instances.set_made_way(None);
         self.set_ownership(Ownership::Owner);
         // The previous session may have kept its lease for this one. Events can now be in flight
         // again, so an exiting process must no longer release that lease.
-        self.instances.set_kept_lease(false);
-        let Self {
-            config,
-            sink_updates,
-            requests,
-            publisher,
-            liveness,
-            pause_channel,
-            instances,
-            ..
-        } = self;
-        Driver::new(
-            pipeline,
-            &config.sinks,
-            RelayChannels {
-                sink_updates,
-                requests,
-                stop,
-                publisher,
-                liveness,
-                pause_channel,
-                instances,
-            },
-            stream,
-        )
-        .run()
-        .await
+        self.lasting.instances.set_kept_lease(false);
+        let channels = RelayChannels {
+            sink_updates: &self.sink_updates,
+            requests: &mut self.requests,
+            stop,
+            publisher: &self.lasting.publisher,
+            liveness: &self.liveness,
+            pause_channel: &self.pause_channel,
+            instances: &self.lasting.instances,
+        };
+        Driver::new(pipeline, &self.config.sinks, channels, stream).run().await
     }
 
     /// Logs and publishes a failure. Returns the backoff before the next attempt, or the failure if
@@ -387,7 +361,7 @@ impl<B: Backend> Relay<B> {
                 let state = State::Starting { reason: format!("{failure}{fix}") };
                 // The error says everything, so the status needs no text before it.
                 let causes = vec![Clause::new("", ReportedFailure::of(&failure))];
-                self.publisher.update(|status| status.set_state(state, causes));
+                self.lasting.publisher.update(|status| status.set_state(state, causes));
             }
             return Ok(RETRY_BACKOFF);
         }
@@ -396,7 +370,7 @@ impl<B: Backend> Relay<B> {
             return Err(failure);
         }
         error!(%failure, fix = failure.known_fix().unwrap_or(""), "halted");
-        self.publisher.set_state(State::halted(&failure));
+        self.lasting.publisher.set_state(State::halted(&failure));
         Ok(HALTED_BACKOFF)
     }
 
@@ -417,8 +391,7 @@ async fn report_idle(
     holder: &watch::Sender<Option<Holder>>,
     config: &Config,
     pause_channel: &PauseChannel,
-    instances: &InstanceChannel,
-    publisher: &Publisher,
+    LastingState { instances, publisher, .. }: &LastingState,
 ) -> Infallible {
     let idle_since = Instant::now();
     let mut holders = holder.subscribe();
@@ -432,7 +405,7 @@ async fn report_idle(
 
         let holder = holders.borrow_and_update().clone();
         if matches!(holder, Some(Holder::Instance(_))) || idle_since.elapsed() >= REOPEN_PATIENCE {
-            pipeline.dispatch.recall_for_lost_stream();
+            pipeline.dispatch.abort_deliveries();
         }
         let state = holder.map(|holder| holder.publish(instances));
         publisher.update(|status| {

@@ -36,7 +36,7 @@ impl Monitor {
                 task.spawn(crate::cassandra::monitor::run(
                     cassandra.config.clone(),
                     relay.config.monitor.interval,
-                    relay.instances.clone(),
+                    relay.lasting.instances.clone(),
                     publish,
                 ));
                 Self::Cassandra { reports, _task: task }

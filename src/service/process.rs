@@ -228,7 +228,7 @@ fn start_reporting(
         warn!(fix = finding.fix, "{}: {}", finding.subject, finding.message);
     }
 
-    relay.journal.allow_payloads(relay.config.http_shows_payloads);
+    relay.lasting.journal.allow_payloads(relay.config.http_shows_payloads);
     Status {
         config: Arc::new(relay.config.clone()),
         process_started_at: relay.lasting.started_at,
@@ -240,8 +240,8 @@ fn start_reporting(
         failing_receivers: FailingReceivers::default(),
         requests: relay.request_sender(),
         forwarder: relay.backend.request_forwarder(),
-        instances: relay.instances.clone(),
-        journal: relay.journal.clone(),
+        instances: relay.lasting.instances.clone(),
+        journal: relay.lasting.journal.clone(),
         problems: ProblemTracker::default(),
         reloads: reloads.clone(),
         certificate,
@@ -274,7 +274,6 @@ async fn run_until_stop_or_reload(
     reloads: &Reloads,
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
-    let journal = relay.journal.clone();
     let lasting = Arc::clone(&relay.lasting);
     let _background_jobs =
         relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
@@ -329,7 +328,7 @@ async fn run_until_stop_or_reload(
                     Ok(ready) => {
                         info!("new configuration validated; draining in-flight events before \
                              applying it");
-                        journal.log_activity(Tone::Plain, "new configuration validated");
+                        lasting.journal.log_activity(Tone::Plain, "new configuration validated");
                         stop_requested.send_replace(Some(stop_for_reload(config, &ready.relay.config)));
                         successor = Some(ready);
                     }
@@ -339,7 +338,7 @@ async fn run_until_stop_or_reload(
                         let fix = failure.known_fix().unwrap_or("");
                         warn!(%failure, fix, "the configuration was not reloaded; keeping the current one");
                         let text = format!("the configuration was not reloaded: {failure}");
-                        journal.log_activity(Tone::Warning, text);
+                        lasting.journal.log_activity(Tone::Warning, text);
                     }
                 }
             }

@@ -18,7 +18,7 @@ impl<B> Relay<B> {
     pub(super) fn spawn_schema_refresh(&self) -> JoinSet<()> {
         let routes = self.config.routes.clone();
         let metrics = Arc::clone(&self.metrics);
-        let publisher = self.publisher.clone();
+        let publisher = self.lasting.publisher.clone();
         let mut last_reported: Option<StaleSchemas> = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
             // An event that does not fit the schema version that is tried first can be encoded with

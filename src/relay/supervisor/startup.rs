@@ -5,8 +5,8 @@
 //! configuration is rejected while the old relay still runs. They must not publish anything,
 //! because the status is still that relay's.
 //!
-//! The relay's `publisher` holds the status that operators see, and its `journal` the history that
-//! the web UI shows.
+//! The lasting state's `publisher` holds the status that operators see, and its `journal` the
+//! history that the web UI shows.
 
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ impl<B: Backend> Relay<B> {
         let preflight = self.backend.preflight(&self.config).await;
         if preflight.is_err() {
             // No sink is tried, so the statuses from an earlier attempt or relay are out of date.
-            self.publisher.update(|status| status.sinks.clear());
+            self.lasting.publisher.update(|status| status.sinks.clear());
             self.set_ownership(Ownership::Unowned);
         }
         for notice in preflight? {
@@ -110,7 +110,7 @@ impl<B: Backend> Relay<B> {
         for pause in &mut pauses {
             pause.is_drained = true;
         }
-        self.publisher.update(|status| status.set_pauses_between_sessions(pauses));
+        self.lasting.publisher.update(|status| status.set_pauses_between_sessions(pauses));
         self.load_schemas().await?;
 
         // If its only sink cannot start, a relay normally keeps retrying without opening the
@@ -129,7 +129,7 @@ impl<B: Backend> Relay<B> {
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
                 if has_started_sinks
-                    || self.instances.fitness_tracker().shares_outage()
+                    || self.lasting.instances.fitness_tracker().shares_outage()
                     || self.backend.is_over_budget(&self.config).await? =>
             {
                 Some(failure)
@@ -146,9 +146,9 @@ impl<B: Backend> Relay<B> {
             return Err(failure);
         }
 
+        let journal = self.lasting.journal.clone();
         let retry_jitter_seed = rand::random();
-        let mut dispatch =
-            Dispatch::new(self.config.max_rate, self.journal.clone(), retry_jitter_seed);
+        let mut dispatch = Dispatch::new(self.config.max_rate, journal.clone(), retry_jitter_seed);
         for ((name, config), (sink, mailbox, metrics)) in
             self.config.sinks.iter().zip(self.started_sinks.drain(..))
         {
@@ -169,7 +169,7 @@ impl<B: Backend> Relay<B> {
         }
 
         let mut pipeline =
-            Pipeline::new(&self.config, dispatch, Arc::clone(&self.metrics), self.journal.clone());
+            Pipeline::new(&self.config, dispatch, Arc::clone(&self.metrics), journal);
         // The core keeps this as the reason why the only sink is unavailable, until the sink
         // reports its own state.
         pipeline.startup_failure = if has_single_sink { startup_failure } else { None };
@@ -210,6 +210,6 @@ impl<B: Backend> Relay<B> {
             delivered: self.metrics.sink(name).map_or(0, |metrics| metrics.delivered.get()),
             ..SinkStatus::default()
         };
-        self.publisher.update(|status| status.sinks = vec![sink]);
+        self.lasting.publisher.update(|status| status.sinks = vec![sink]);
     }
 }
