@@ -170,8 +170,8 @@ pub mod internals {
     pub mod sink {
 
         pub use crate::sink::{
-            BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Recall,
-            Sink, SinkClient, SinkUpdate,
+            BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Mailbox, Outcome, Pace,
+            Recall, RecordOffset, SessionNews, Sink, SinkClient, SinkUpdate,
         };
         pub use crate::sink::{kafka, rabbitmq};
     }

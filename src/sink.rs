@@ -347,7 +347,8 @@ pub trait SinkClient: Debug + Send + Sync {
 
     /// Says, without blocking, whether an earlier session has already delivered the event. From
     /// [`SessionNews::Began`] to [`SessionNews::CaughtUp`], the relay asks about every event just
-    /// before it would enqueue it, in the lane's order.
+    /// before it would enqueue it, in the lane's order. A sink with a
+    /// [`concurrency`](Capabilities::concurrency) is never asked.
     ///
     /// Only a *candidate* may be found: an event from the stream that an earlier session may have
     /// read, and that the relay does not repeat on purpose. The sink also sees the other events,

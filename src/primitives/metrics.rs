@@ -126,6 +126,8 @@ pub struct FailureCount {
 #[derive(Clone, Debug)]
 pub struct SinkMetrics {
     pub delivered: IntCounter,
+    /// Counts the events that were not sent, because the broker had them from an earlier session.
+    pub found: IntCounter,
     /// Counts delivery retries. Despite its exported name, `events_resent_total`, it is not about
     /// an operator's resend.
     pub retries: IntCounter,
@@ -195,6 +197,11 @@ impl Metrics {
 
         let delivered =
             counter_vec("events_delivered_total", "Events acknowledged by the broker", &["sink"])?;
+        let found = counter_vec(
+            "events_found_total",
+            "Events that Kafka already had, and that were not sent again",
+            &["sink"],
+        )?;
         let resent = counter_vec("events_resent_total", "Delivery retries", &["sink"])?;
         let failed = counter_vec("events_failed_total", "Failed deliveries", &["sink", "reason"])?;
         // The label `by` names the setting that caused the drop.
@@ -214,6 +221,7 @@ impl Metrics {
 
         let sink_metrics = |name: &str| SinkMetrics {
             delivered: delivered.with_label_values(&[name]),
+            found: found.with_label_values(&[name]),
             retries: resent.with_label_values(&[name]),
             delivery_seconds: delivery.with_label_values(&[name]),
             created_delivery_seconds: created.with_label_values(&[name]),

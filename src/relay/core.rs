@@ -39,6 +39,8 @@
 //!   events is to make the sink's client give up those in flight. To *abort* them also closes the
 //!   connections that carry them, which happens when the ownership of the stream ends. Both are a
 //!   [`Recall`](crate::sink::Recall) to the sink.
+//! - A *candidate* is an event that an earlier session may have delivered. It is *found*, and
+//!   settled without being sent, if its sink shows that the broker has it.
 //! - In a *total outage*, no destination accepts events. If the window fills, a *lookahead* reads
 //!   on without keeping the events, and sends a few as *lookahead probes* to find a destination
 //!   that works.
@@ -176,7 +178,7 @@ impl<'a> Core<'a> {
             Storage::Ready(content) => std::mem::take(&mut *content.start),
             Storage::Ephemeral(_) => SessionStart::default(),
         };
-        pipeline.dispatch.begin_session(&session_start.deduplication);
+        pipeline.dispatch.begin_session(&session_start, now.instant);
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         // The metrics now show that this instance is reading the source.
@@ -521,9 +523,7 @@ impl<'a> Core<'a> {
 
         // Send nothing once the source is lost or the ownership has expired. The next session reads
         // the unsent events again.
-        let load = self.current_load();
-        let next_flush_at =
-            if self.cx.may_send() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
+        let next_flush_at = if self.cx.may_send() { self.flush() } else { None };
 
         self.confirm(effects);
         effects.wake_at = next_flush_at.into_iter().chain(self.cx.receipts.next_due()).min();
@@ -534,9 +534,28 @@ impl<'a> Core<'a> {
             effects.status = Some(self.status().snapshot());
         }
         if effects.end.is_some() {
+            self.cx.pipeline.dispatch.end_lookups(now);
             self.cx.pipeline.set_source_connected(false);
         }
         self.abort_unowned_deliveries(effects);
+    }
+
+    /// Sends the queued events, or settles them if their broker already has them. Returns when to
+    /// do that again, if anything waits for a time.
+    fn flush(&mut self) -> Option<Instant> {
+        let load = self.current_load();
+        let Self { cx, parker, outcomes, .. } = self;
+        let now = cx.now.instant;
+        let dispatch = &mut cx.pipeline.dispatch;
+        dispatch.end_lookups_if_caught_up(cx.acks.confirmable_position(), now);
+        let next_flush_at = dispatch.flush(load, now);
+        dispatch.settle_found(outcomes, &mut cx.receipts, cx.now);
+        if outcomes.settled.is_empty() {
+            return next_flush_at;
+        }
+        parker.on_outcomes(cx, outcomes);
+        // A found event can end a retry, and no update of a sink would start the next one.
+        Some(now)
     }
 
     /// Empties the sinks' clients unless this instance owns the stream. A client would otherwise

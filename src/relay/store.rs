@@ -16,6 +16,7 @@
 //! has barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
 
 use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
@@ -128,6 +129,10 @@ pub struct SessionStart {
     pub deferred_tables: HashSet<(String, String)>,
     /// What the sinks include in their deduplication IDs.
     pub deduplication: DeduplicationScope,
+    /// The commits whose events a sink may [find](crate::sink::SinkClient::find) instead of
+    /// sending them. An earlier session may have read them from the stream, and no overlap
+    /// repeats them on purpose. The range is empty for a session that reads the tables.
+    pub candidate_commits: Range<Position>,
 }
 
 impl StoreContent {

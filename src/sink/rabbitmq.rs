@@ -79,8 +79,8 @@ use self::protocol::{BrokerEvent, Command};
 use self::state::{MAX_MESSAGES_IN_FLIGHT, PublishSettings, PublishState};
 pub use self::topology_fixes::TopologyFixes;
 use super::{
-    BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient,
-    SinkDiagnostics, SinkUpdate, TestStartDetails,
+    BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SessionNews,
+    SinkClient, SinkDiagnostics, SinkUpdate, TestStartDetails,
 };
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Failure, FailureClass};
@@ -273,8 +273,10 @@ impl SinkClient for RabbitMqSink {
         }
     }
 
-    fn cancel_backoff(&mut self) {
-        self.handle.submit(Command::RetryNow);
+    fn inform(&mut self, news: SessionNews<'_>) {
+        if matches!(news, SessionNews::RetryRequested) {
+            self.handle.submit(Command::RetryNow);
+        }
     }
 
     /// Ignores stalls, which the confirm timeout ends.

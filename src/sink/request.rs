@@ -249,8 +249,11 @@ impl SinkClient for RequestSink {
     }
 
     fn inform(&mut self, news: SessionNews<'_>) {
-        if let SessionNews::Began(scope) = news {
-            self.inbox.deduplication_scope.lock().clone_from(scope);
+        match news {
+            SessionNews::Began(scope) => self.inbox.deduplication_scope.lock().clone_from(scope),
+            // A driver that waits to reconnect then tries at once.
+            SessionNews::RetryRequested => self.inbox.retry_requested.notify_waiters(),
+            _ => {}
         }
     }
 
@@ -264,11 +267,6 @@ impl SinkClient for RequestSink {
         if reason == Recall::LostStream {
             self.inbox.recall();
         }
-    }
-
-    /// Makes a driver that waits to reconnect try at once.
-    fn cancel_backoff(&mut self) {
-        self.inbox.retry_requested.notify_waiters();
     }
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {

@@ -8,6 +8,7 @@
 //! which the overlap ends.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tracing::{error, info, warn};
 use super::Postgres;
 use super::comparison::{UncomparedTables, delete_sent_fallbacks};
 use crate::config::PostgresConfig;
+use crate::outbox::Position;
 use crate::postgres::client::{SqlSession, functions};
 use crate::postgres::replication::Identity;
 use crate::postgres::replication::quote::TableName;
@@ -141,12 +143,16 @@ impl Postgres {
         }
         let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;
-        checkpoint.overlap_until = match walsender {
-            None => OPEN_ENDED_OVERLAP,
-            Some(_) if checkpoint.overlap_until == OPEN_ENDED_OVERLAP => {
-                functions::wal_end(session).await?
+        let candidate_commits = if walsender.is_some() {
+            // The walsender has acquired the slot, so no earlier session has read a later commit.
+            let wal_end = functions::wal_end(session).await?;
+            if checkpoint.overlap_until == OPEN_ENDED_OVERLAP {
+                checkpoint.overlap_until = wal_end;
             }
-            Some(_) => checkpoint.overlap_until,
+            Position::from(checkpoint.overlap_until)..Position::from(wal_end)
+        } else {
+            checkpoint.overlap_until = OPEN_ENDED_OVERLAP;
+            Range::default()
         };
         // Decide whether this session writes receipts, and update the receipt horizon to match.
         self.receipts.prepare(session, source, &mut view).await?;
@@ -216,6 +222,7 @@ impl Postgres {
         let schema_and_table = |name: &TableName| (name.schema.clone(), name.table.clone());
         let mut start = SessionStart {
             continues_overlap,
+            candidate_commits,
             deferred_tables: uncompared.failures.keys().map(schema_and_table).collect(),
             ..SessionStart::default()
         };

@@ -19,6 +19,7 @@
 //! The submodules are the dispatcher and its parts:
 //!
 //! - `outgoing` has the [`SinkDispatcher`] itself.
+//! - `lookups` decides which events a sink may find in its broker, instead of sending them again.
 //! - `batching` briefly delays the events of a backlog, so that they reach Kafka in large batches.
 //! - `blocked` lists the destinations that the sink has reported as blocked.
 //! - `breakers` has the circuit breakers, which open when deliveries keep failing.
@@ -36,6 +37,7 @@ mod slots;
 mod rate;
 mod returned;
 mod spans;
+mod lookups;
 mod outgoing;
 
 use std::slice;
@@ -44,22 +46,26 @@ use std::time::Duration;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
+use tracing::info;
 
 pub(super) use self::batching::Load;
+use self::lookups::Lookups;
 pub(super) use self::outgoing::{Outcomes, SinkDispatcher};
 use self::rate::RateLimiter;
 use self::spans::SinkSpans;
 use super::interface::Now;
 use super::recorder::Recorder;
 use crate::config::RouteConfig;
+use crate::outbox::Position;
 use crate::primitives::metrics::SinkMetrics;
 use crate::primitives::span::SpanQueue;
 use crate::relay::pause::PausedSink;
 use crate::relay::status::board::TrafficBoard;
 use crate::relay::status::journal::Journal;
 use crate::relay::status::state::SinkStatus;
+use crate::relay::store::SessionStart;
 use crate::routing::{Router, SinkIndex};
-use crate::sink::{DeduplicationScope, Mailbox, SessionNews, Sink};
+use crate::sink::{Mailbox, SessionNews, Sink};
 
 #[derive(Debug)]
 pub struct Dispatch {
@@ -70,12 +76,15 @@ pub struct Dispatch {
     /// Receives the traffic statistics of each destination, for the web UI.
     journal: Journal,
     jitter: SmallRng,
+    /// This is `None` between sessions, and once a session has caught up.
+    lookups: Option<Lookups>,
 }
 
 impl Dispatch {
     /// `seed` determines the jitter of retries.
     pub fn new(max_rate: Option<usize>, journal: Journal, seed: u64) -> Self {
-        Self { sinks: Vec::new(), max_rate, journal, jitter: SmallRng::seed_from_u64(seed) }
+        let jitter = SmallRng::seed_from_u64(seed);
+        Self { sinks: Vec::new(), max_rate, journal, jitter, lookups: None }
     }
 
     /// Adds a sink that reports through `mailbox`. Sinks must be added in the order of the
@@ -169,10 +178,29 @@ impl Dispatch {
         self.sinks_mut().for_each(|dispatcher| dispatcher.sink.inform(news));
     }
 
-    /// Forgets the events of the previous session, and passes `scope` to the sinks.
-    pub(super) fn begin_session(&mut self, scope: &DeduplicationScope) {
-        self.inform(SessionNews::Began(scope));
+    /// Forgets the events of the previous session, and begins the [lookups] of the next.
+    pub(super) fn begin_session(&mut self, start: &SessionStart, now: Instant) {
+        self.inform(SessionNews::Began(&start.deduplication));
         self.sinks_mut().for_each(SinkDispatcher::begin_session);
+        self.lookups = Some(Lookups::new(start.candidate_commits.clone(), now));
+    }
+
+    /// Ends the lookups if no candidate remains. All events up to `settled` are settled.
+    pub(super) fn end_lookups_if_caught_up(&mut self, settled: Position, now: Instant) {
+        if self.lookups.as_ref().is_some_and(|lookups| lookups.is_caught_up(settled)) {
+            self.end_lookups(now);
+        }
+    }
+
+    /// Stops asking the sinks about events for the rest of the session, and logs what they have
+    /// found.
+    pub(super) fn end_lookups(&mut self, now: Instant) {
+        let Some(Lookups { found_count: events, .. }) = self.lookups.take() else { return };
+        if events > 0 {
+            info!(events, "found events that Kafka already has, and did not send them again");
+        }
+        self.inform(SessionNews::CaughtUp);
+        self.sinks_mut().for_each(|dispatcher| dispatcher.end_lookups(now));
     }
 
     /// Makes every sink's client give up its events, because another instance may take the stream.
@@ -238,10 +266,26 @@ impl Dispatch {
     /// adaptive batching or the rate limit releases an event, if any of them delays one.
     ///
     /// `load` says how the relay is keeping up with its source, which determines whether events may
-    /// be delayed for batching.
+    /// be delayed for batching. Call [`Self::settle_found`] next.
     pub(super) fn flush(&mut self, load: Load, now: Instant) -> Option<Instant> {
-        self.sinks_mut().for_each(|dispatcher| dispatcher.dispatch(load, now));
+        for dispatcher in &mut self.sinks {
+            dispatcher.dispatch(load, self.lookups.as_ref(), now);
+        }
         self.sinks().filter_map(SinkDispatcher::next_due).min()
+    }
+
+    /// Records the receipts of the events that the sinks have found during [`Self::flush`], and
+    /// adds those events to `outcomes`.
+    pub(super) fn settle_found(
+        &mut self,
+        outcomes: &mut Outcomes,
+        receipts: &mut Recorder,
+        now: Now,
+    ) {
+        let Some(lookups) = &mut self.lookups else { return };
+        for dispatcher in &mut self.sinks {
+            dispatcher.settle_found(lookups, outcomes, receipts, now);
+        }
     }
 
     /// Updates the per-destination statistics of the web UI, which are collected only while

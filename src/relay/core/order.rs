@@ -27,8 +27,9 @@
 //!   order.
 //!
 //! A lane is *closed* while the sink cannot send there, and in a backoff after a failed delivery.
-//! It is [*held*](holds) while an abandoned request of it may still be processed.
-//! Other lanes continue meanwhile. The code is pure, and takes the time as an argument.
+//! It is [*held*](holds) while an abandoned request of it may still be processed. It *awaits a
+//! lookup* while the sink finds out which events its broker already has. Other lanes continue
+//! meanwhile. The code is pure, and takes the time as an argument.
 
 mod holds;
 mod lane;
@@ -199,6 +200,40 @@ impl<E> DeliveryQueue<E> {
         }
     }
 
+    /// Removes and returns the next ready delivery, which need not be sent. The slow start of its
+    /// lane continues, because the broker has not acknowledged anything.
+    pub fn end_next_unsent(&mut self, now: Instant) -> Option<Delivery<E>> {
+        let id = self.ready.pop_front()?;
+        let delivery = self.remove(id)?;
+        if let Some(lane) = self.lanes.get_mut(&delivery.lane) {
+            lane.admitted -= 1;
+        }
+        self.admit_waiting(delivery.lane, now);
+        Some(delivery)
+    }
+
+    /// Makes the unsent deliveries of `lane` wait until [`Self::reassign_lane`] or
+    /// [`Self::end_lookups`].
+    pub fn await_lookup(&mut self, lane: Lane) {
+        self.demote_ready(lane);
+        if let Some(state) = self.lanes.get_mut(&lane) {
+            state.awaits_lookup = true;
+        }
+    }
+
+    /// Ends the wait of every lane that awaits a lookup.
+    pub fn end_lookups(&mut self, now: Instant) {
+        let mut resumed_lanes = BTreeSet::new();
+        for (lane, state) in &mut self.lanes {
+            if std::mem::take(&mut state.awaits_lookup) {
+                resumed_lanes.insert(*lane);
+            }
+        }
+        for lane in resumed_lanes {
+            self.admit_waiting(lane, now);
+        }
+    }
+
     /// Removes and returns a delivery, or returns `None` if it has already ended. If it was
     /// `acknowledged`, the slow start of its lane ends.
     pub fn end_delivery(
@@ -355,7 +390,7 @@ impl<E> DeliveryQueue<E> {
     /// Moves each unsent event of `lane` to another lane or the same one, for example once a
     /// topic's partitions are known. `assign_lane` returns the event's new lane, and whether
     /// that lane is open. An event that moves to another lane goes ahead of the later events
-    /// that wait there.
+    /// that wait there. `lane` no longer awaits a lookup afterwards.
     pub fn reassign_lane(
         &mut self,
         lane: Lane,
@@ -364,6 +399,7 @@ impl<E> DeliveryQueue<E> {
     ) {
         self.demote_ready(lane);
         let Some(state) = self.lanes.get_mut(&lane) else { return };
+        state.awaits_lookup = false;
         let mut receiving_lanes = BTreeSet::new();
         let mut merged_lanes = Vec::new();
         for id in std::mem::take(&mut state.waiting) {

@@ -18,7 +18,7 @@ use pgoutbox::internals::routing::{
     ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
 };
 use pgoutbox::internals::sink::{
-    DeliveryId, Mailbox, Outcome, Pace, Recall, Sink, SinkClient, SinkUpdate,
+    DeliveryId, Mailbox, Outcome, Pace, Recall, SessionNews, Sink, SinkClient, SinkUpdate,
 };
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -135,7 +135,7 @@ impl SinkDriver {
 
     /// Ends the sink's backoffs, as the relay does after an operator has fixed something.
     pub(crate) fn end_backoffs(&mut self) {
-        self.sink.cancel_backoff();
+        self.sink.inform(SessionNews::RetryRequested);
     }
 
     pub(crate) fn is_connected(&self) -> bool {

@@ -226,6 +226,17 @@ impl Breakers {
         self.partitions.insert(lane, PartitionBreaker { topic, failure, last_reported_at: now });
     }
 
+    /// Removes the breaker of a partition that was last reported as hanging before `time`, and
+    /// returns its topic.
+    pub(super) fn forget_stall_before(&mut self, lane: Lane, time: Instant) -> Option<String> {
+        if self.partitions.get(&lane)?.last_reported_at >= time {
+            return None;
+        }
+        let topic = self.partitions.remove(&lane)?.topic;
+        info!(sink = self.sink_name, destination = topic, "circuit breaker closed");
+        Some(topic)
+    }
+
     /// Records an acknowledgement, which removes the breakers of the sink and of the event's
     /// partition and destination. If one of them was open, returns the name of its destination,
     /// or an empty name for the whole sink.

@@ -7,6 +7,7 @@
 //! Within a lane, deliveries are sent in the order in which they were pushed. Parking takes unsent
 //! events back when they must wait, and later pushes them again as retries.
 //!
+//! [`found`] settles the events that the broker already has, before they reach the rate limit.
 //! [`updates`] handles the sink's answers, and [`attempts`] counts them in the limits and breakers.
 //! [`pause`] keeps an operator's pause, and [`status`] describes the sink to operators.
 
@@ -14,6 +15,7 @@ mod unanswered;
 mod pause;
 mod attempts;
 mod updates;
+mod found;
 mod status;
 
 use std::collections::HashSet;
@@ -28,6 +30,7 @@ pub use self::updates::Outcomes;
 use super::batching::{Batching, Load};
 use super::blocked::BlockedDestinations;
 use super::breakers::Breakers;
+use super::lookups::Lookups;
 use super::rate::RateLimiter;
 use super::returned;
 use super::slots::RequestSlots;
@@ -37,13 +40,14 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::doubts::InDoubtEvents;
-use crate::relay::core::order::DeliveryQueue;
+use crate::relay::core::order::{Delivery, DeliveryQueue};
 use crate::relay::core::retry_limit::RetryLimiter;
 use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::status::board::TrafficBoard;
 use crate::routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
 use crate::sink::{
-    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Pace, Recall, Sink, SinkUpdate,
+    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Pace, Recall, RecordOffset, SessionNews,
+    Sink, SinkUpdate,
 };
 
 /// Limits how often rejections are logged, because a full broker queue can reject a thousand keys
@@ -63,6 +67,8 @@ pub struct SinkDispatcher {
     update_buffer: Vec<SinkUpdate>,
     /// All deliveries, in their lanes.
     order: DeliveryQueue<Unsettled>,
+    /// The deliveries that the sink has found in the current step, until they are settled.
+    found: Vec<(Delivery<Unsettled>, RecordOffset)>,
     /// The sink had no room for an event, and has not reported since that it has room again.
     is_sink_full: bool,
     rate_limiter: Option<RateLimiter>,
@@ -126,6 +132,7 @@ impl SinkDispatcher {
             metrics,
             mailbox,
             update_buffer: Vec::new(),
+            found: Vec::new(),
             is_sink_full: false,
             rate_limiter,
             is_rate_limited: false,
@@ -266,7 +273,7 @@ impl SinkDispatcher {
     /// Ends the sink's backoffs and resets its adaptive limits, because an operator has requested a
     /// retry.
     pub fn end_backoffs(&mut self) {
-        self.sink.cancel_backoff();
+        self.sink.inform(SessionNews::RetryRequested);
         if let Some(slots) = &mut self.slots {
             slots.reset_limits();
         }
@@ -435,8 +442,9 @@ impl SinkDispatcher {
     }
 
     /// Hands the sink every event that may be sent now, as far as it has room. `load` determines
-    /// how long events may wait to form larger batches.
-    pub fn dispatch(&mut self, load: Load, now: Instant) {
+    /// how long events may wait to form larger batches. With `lookups`, the sink is first asked
+    /// about each event.
+    pub(super) fn dispatch(&mut self, load: Load, lookups: Option<&Lookups>, now: Instant) {
         self.order.resume_due_lanes(now);
         if let Some(events) = self.rejection_log.take_suppressed(now) {
             warn!(sink = self.name, events, "more events were rejected and will be retried");
@@ -465,9 +473,13 @@ impl SinkDispatcher {
         }
 
         let mut has_sent = false;
-        while let Some((id, _, _)) = self.order.peek_ready()
-            && self.enqueue(id, now)
-        {
+        while let Some((id, _, _)) = self.order.peek_ready() {
+            if lookups.is_some_and(|lookups| !self.must_send_next(lookups, now)) {
+                continue;
+            }
+            if !self.enqueue(id, now) {
+                break;
+            }
             has_sent = true;
             self.order.pop_ready();
         }

@@ -24,6 +24,9 @@ pub(super) struct LaneState {
     pub(super) last_ack: Option<Instant>,
     /// The sink cannot send here at the moment.
     pub(super) is_closed: bool,
+    /// The sink has yet to find out whether its broker has the next event. Unlike `is_closed`,
+    /// this is not overwritten when an event is pushed.
+    pub(super) awaits_lookup: bool,
     /// The end of the backoff after a failed delivery. The parent module clears it once that time
     /// has passed.
     pub(super) backoff_end: Option<Instant>,
@@ -37,7 +40,7 @@ impl LaneState {
         let has_recent_ack =
             || self.last_ack.is_some_and(|ack| now.duration_since(ack) < SLOW_START_AFTER_IDLE);
         let limit = match (pace, lane_limit) {
-            _ if self.is_closed || self.backoff_end.is_some() => 0,
+            _ if self.is_closed || self.awaits_lookup || self.backoff_end.is_some() => 0,
             (Pace::OneByOne, _) => 1,
             (Pace::Normal, LaneLimit::Fixed(limit)) => limit,
             (Pace::Normal, LaneLimit::SlowStart) if !has_recent_ack() => 1,

@@ -47,6 +47,22 @@ fn send_ready(order: &mut DeliveryQueue<u64>) -> Vec<u64> {
 }
 
 #[test]
+fn a_lane_awaits_its_lookup_through_pushes_and_resets_until_it_is_reassigned() {
+    let (mut order, now) = slow_start_queue();
+    order.push(0, LANE, OPEN, now);
+    order.await_lookup(LANE);
+    order.push(1, LANE, OPEN, now);
+    order.push(2, LANE, OPEN, now);
+    order.push(3, OTHER_LANE, OPEN, now);
+    order.reset(Pace::Normal, now);
+    assert_eq!(send_ready(&mut order), [3]);
+
+    order.reassign_lane(LANE, now, |_| (LANE, OPEN));
+    assert_eq!(order.end_next_unsent(now).map(|delivery| delivery.event), Some(0));
+    assert_eq!(send_ready(&mut order), [1], "the lane is still in its slow start");
+}
+
+#[test]
 fn an_abandoned_request_holds_its_lane_until_it_is_answered_or_would_have_timed_out() {
     for is_cancelled in [false, true] {
         let now = Instant::now();

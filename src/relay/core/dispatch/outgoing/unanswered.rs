@@ -51,6 +51,11 @@ impl UnansweredEvents {
         }
     }
 
+    /// Forgets a given-up event that is known to have arrived.
+    pub(super) fn forget(&mut self, place: Place) {
+        self.given_up.remove(&place);
+    }
+
     pub(super) fn forget_given_up(&mut self) {
         self.given_up.clear();
     }
