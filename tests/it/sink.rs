@@ -16,6 +16,7 @@
 //! | `deduplication` | Tests that deduplication IDs differ between databases, and never change within one |
 //! | `degraded` | Tests destinations that hang, throttle or fail for some keys |
 //! | `last_record` | Tests that each key's last record is its newest event, even after redeliveries |
+//! | `no_duplicates` | Tests that a takeover does not send events that Kafka already has |
 //! | `driver` | Provides the fixture that runs one real sink without a database |
 //! | `outbox` | Provides the fixture for a whole relay: an outbox table, and a configuration with one sink |
 //!
@@ -60,4 +61,5 @@ mod driver;
 mod http;
 mod last_record;
 mod nats;
+mod no_duplicates;
 mod outbox;

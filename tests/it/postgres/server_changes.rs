@@ -182,7 +182,8 @@ async fn a_new_process_repeats_no_stored_progress_after_a_server_crash(server: S
     sql.value("SELECT pg_drop_replication_slot(current_database())").await;
     sql.value("SELECT pg_copy_logical_replication_slot('saved', current_database())").await;
 
-    let _relay = Relay::streaming(&fixture.settings).await;
+    // Only the stored position may keep the relay from repeating events 1 to 3.
+    let _relay = Relay::streaming(&fixture.settings.clone().without_duplicate_prevention()).await;
     fixture.insert(5..=5).await;
     fixture.assert_delivered_up_to(5);
     assert_eq!(Reader::new(&fixture.topics).read_to_end().len(), 5);

@@ -126,6 +126,7 @@ impl KafkaProxy {
             broker_port: broker_address.rsplit(':').next().unwrap().parse().unwrap(),
             faults: Mutex::default(),
             counts: Mutex::default(),
+            fetch_count: AtomicUsize::new(0),
             in_flight: Mutex::default(),
             holds_responses: watch::Sender::new(false),
         });
@@ -144,6 +145,11 @@ impl KafkaProxy {
 
     pub(crate) fn produced(&self) -> ProduceCounts {
         *self.state.counts.lock()
+    }
+
+    /// Returns how many Fetch requests the proxy has received.
+    pub(crate) fn fetch_count(&self) -> usize {
+        self.state.fetch_count.load(Ordering::Relaxed)
     }
 
     /// Makes [`Self::produced`] count only what arrives from now on.
@@ -173,6 +179,7 @@ struct ProxyState {
     broker_port: u16,
     faults: Mutex<KafkaFaults>,
     counts: Mutex<ProduceCounts>,
+    fetch_count: AtomicUsize,
     /// The number of unanswered batches. A batch whose connection has closed stays unanswered.
     in_flight: Mutex<BTreeMap<TopicPartition, usize>>,
     /// Whether Produce responses are being held back.
@@ -350,6 +357,10 @@ impl ProxyState {
         let api_key = wire::api_key(request);
         let own_response = match api_key {
             wire::PRODUCE => return self.on_produce(request),
+            wire::FETCH => {
+                self.fetch_count.fetch_add(1, Ordering::Relaxed);
+                None
+            }
             wire::SASL_HANDSHAKE => Some(wire::handshake_response(request)),
             wire::SASL_AUTHENTICATE => {
                 let mut faults = self.faults.lock();

@@ -145,6 +145,13 @@ impl Settings {
         self
     }
 
+    /// Makes the Kafka sink `events` send every unconfirmed event again. A test needs this to see
+    /// in the topic which events a session has read again.
+    #[must_use]
+    pub(crate) fn without_duplicate_prevention(self) -> Self {
+        self.with("sinks.events.kafka.prevent_duplicates", false)
+    }
+
     /// Sets a librdkafka property of the sink `events`. [`Self::with`] cannot, because the property
     /// names contain dots.
     #[must_use]

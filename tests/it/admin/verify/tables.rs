@@ -21,7 +21,7 @@ async fn a_complete_topic_passes_despite_relay_crashes(server: Server) {
     for topic_suffix in ["order", "payment"] {
         topics.create(topic_suffix, 3, 1, &[]).await;
     }
-    let settings = Settings::new(&database, &topics);
+    let settings = Settings::new(&database, &topics).without_duplicate_prevention();
     // This row predates `init`, so the report counts it as `earlier` instead of missing.
     database.insert("order", "before", 0).await;
     Relay::init_skipping_rows(&settings, &database.admin_url());

@@ -96,7 +96,8 @@ async fn a_recreated_publication_halts_after_the_earlier_events(server: Server) 
     fixture.init_with_existing_slot();
     fixture.database.insert("order", "a", 3).await;
 
-    let mut relay = Relay::start(&fixture.settings);
+    // A retry that reads event 1 again must show as a duplicate.
+    let mut relay = Relay::start(&fixture.settings.clone().without_duplicate_prevention());
     relay.wait_state("halted").await;
     fixture.assert_delivered(&[1]);
     // The first attempt and two retries each log a halt. None of them may confirm or deliver

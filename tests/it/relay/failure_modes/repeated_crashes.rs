@@ -27,8 +27,10 @@ async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server
     let database = Database::create(server, /* name hint */ "a03").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), /* name hint */ "a03");
-    let settings =
-        Settings::new(&database, &topics).with("source.postgres.window.events", WINDOW_EVENTS);
+    // The duplicates would otherwise be left out, and the test could not examine them.
+    let settings = Settings::new(&database, &topics)
+        .with("source.postgres.window.events", WINDOW_EVENTS)
+        .without_duplicate_prevention();
     Relay::init(&settings, &database.admin_url());
 
     let workload = Workload::endless();

@@ -30,7 +30,9 @@ const REFUSED: &[&str] = &["outcome=\"refused\""];
 /// One process applies five reloads, each with a different window size, and every event arrives
 /// exactly once.
 async fn a_reload_under_load_loses_and_repeats_nothing(server: Server) {
-    let fixture = Fixture::new(server, "reload").await;
+    let mut fixture = Fixture::new(server, "reload").await;
+    // An event that is left unconfirmed must show as a duplicate.
+    fixture.settings = fixture.settings.without_duplicate_prevention();
     let workload = Workload::endless();
     let load = workload.start(&fixture.database).await;
     let mut reader = Reader::new(&fixture.topics);

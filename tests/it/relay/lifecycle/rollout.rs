@@ -24,7 +24,9 @@ on_postgres!(
 /// Two replicas are replaced as with `maxSurge: 1` and `maxUnavailable: 0`, starting with the one
 /// that is streaming.
 async fn a_rollout_under_load_loses_nothing(server: Server) {
-    let fixture = Fixture::new(server, "rollout").await;
+    let mut fixture = Fixture::new(server, "rollout").await;
+    // An event that is left unconfirmed must show as a duplicate.
+    fixture.settings = fixture.settings.without_duplicate_prevention();
     let mut pods = vec![
         start_ready_relay(&fixture.settings).await,
         start_ready_relay(&fixture.settings).await,

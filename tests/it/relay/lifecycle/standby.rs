@@ -10,7 +10,9 @@ in_fast_suite!(a_relay_in_standby_takes_over_from_one_that_stops);
 /// The second instance is ready but idle until the first one stops. The restarted first instance
 /// then becomes the standby.
 async fn a_relay_in_standby_takes_over_from_one_that_stops(server: Server) {
-    let fixture = Fixture::new(server, "standby").await;
+    let mut fixture = Fixture::new(server, "standby").await;
+    // An event that is left unconfirmed must show as a duplicate.
+    fixture.settings = fixture.settings.without_duplicate_prevention();
     let mut first = Relay::streaming(&fixture.settings).await;
     assert_state_and_readiness(&first, "streaming", 200).await;
     wait_metric(&first, "pgoutbox_active", &[], 1.0).await;

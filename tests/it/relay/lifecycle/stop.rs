@@ -22,7 +22,9 @@ on_postgres!(
 /// The relay waits for its acknowledgements and confirms them before it exits, so a restart causes
 /// no duplicates.
 async fn a_stop_under_load_leaves_nothing_to_send_twice(server: Server) {
-    let fixture = Fixture::new(server, "stop").await;
+    let mut fixture = Fixture::new(server, "stop").await;
+    // An event that is left unconfirmed must show as a duplicate.
+    fixture.settings = fixture.settings.without_duplicate_prevention();
     let workload = Workload::endless();
     let load = workload.start(&fixture.database).await;
     let mut reader = Reader::new(&fixture.topics);

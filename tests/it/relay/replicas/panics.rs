@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::{Fixture, Instance, Mode, assert_contains};
 use crate::support::{
-    Database, QueueKind, Rabbit, RabbitVersion, Relay, Server, Settings, Topics, kafka_brokers,
-    wait_until,
+    Database, QueueKind, Rabbit, RabbitVersion, Reader, Relay, Server, Settings, Topics,
+    kafka_brokers, wait_until,
 };
 
 /// Registers a test for each worker of a relay that delivers to a webhook. The test has the name of
@@ -46,6 +46,31 @@ async fn kafka_driver() {
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     assert_takeover(&database, &settings, "kafka_driver").await;
+}
+
+/// This worker runs only when a session starts with old events, so the process ends before a
+/// standby could join it, and the next instance starts afterwards.
+#[tokio::test(flavor = "multi_thread")]
+async fn kafka_tail_reader() {
+    let database = Database::create(Server::Oldest, "panics").await;
+    database.create_outbox().await;
+    let topics = Topics::new(&kafka_brokers(), "panics");
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
+    let settings = Settings::new(&database, &topics);
+    Relay::init(&settings, &database.admin_url());
+    assert!(Relay::streaming(&settings).await.terminate().await.success());
+    database.insert("order", "a", 1).await;
+
+    let trigger = NamedTempFile::new().unwrap();
+    fs::write(trigger.path(), "kafka_tail_reader").unwrap();
+    let environment = [("PGOUTBOX_PANIC_FILE", trigger.path().to_str().unwrap())];
+    let mut doomed = Relay::start_with(&settings, /* arguments */ &[], &environment);
+    assert_eq!(doomed.wait_exit().await.code(), Some(101), "{}", doomed.log());
+    assert_contains(&doomed.whole_log(), "panicked at src/");
+
+    let _relay = Relay::streaming(&settings).await;
+    database.wait_confirmed(database.wal_end().await).await;
+    assert_eq!(Reader::new(&topics).read_to_end().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
