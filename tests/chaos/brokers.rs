@@ -28,6 +28,7 @@ use crate::common::nats::{NatsServer, Streams};
 use crate::common::proxy::Proxy;
 use crate::common::received::ReceivedMessage;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
+use crate::duplicates::Millis;
 use crate::options::required_env;
 
 const KAFKA_PARTITIONS: i32 = 4;
@@ -58,13 +59,23 @@ pub struct Record {
     /// The key of a Kafka record, which is empty if it is null. It is `None` for the other
     /// destinations.
     pub key: Option<String>,
+    /// This is `None` for the destinations other than Kafka.
+    pub place: Option<KafkaPlace>,
     pub headers: BTreeMap<String, String>,
     pub payload: Vec<u8>,
 }
 
+/// Where a Kafka record is in its topic.
+#[derive(Clone, Copy)]
+pub struct KafkaPlace {
+    pub partition: i32,
+    pub offset: i64,
+    pub timestamp: Millis,
+}
+
 impl From<ReceivedMessage> for Record {
     fn from(ReceivedMessage { headers, body, .. }: ReceivedMessage) -> Self {
-        Self { key: None, headers, payload: body }
+        Self { key: None, place: None, headers, payload: body }
     }
 }
 
@@ -229,6 +240,11 @@ impl Destination {
                     let headers = message.headers().into_iter().flat_map(Headers::iter);
                     records.push(Record {
                         key: Some(text(message.key())),
+                        place: Some(KafkaPlace {
+                            partition: message.partition(),
+                            offset: message.offset(),
+                            timestamp: message.timestamp().to_millis().unwrap_or_default(),
+                        }),
                         headers: headers
                             .map(|it| (it.key.to_lowercase(), text(it.value)))
                             .collect(),
@@ -249,7 +265,8 @@ impl Destination {
             Reader::Sqs { emulator, next } => {
                 for message in RUNTIME.block_on(emulator.read_all()).iter().skip(*next) {
                     let payload = STANDARD.decode(&message.body)?;
-                    records.push(Record { key: None, headers: message.headers.clone(), payload });
+                    let headers = message.headers.clone();
+                    records.push(Record { key: None, place: None, headers, payload });
                 }
                 *next += records.len();
             }
@@ -264,6 +281,7 @@ impl Destination {
                     });
                     records.push(Record {
                         key: None,
+                        place: None,
                         headers: headers.collect(),
                         payload: message.data.clone(),
                     });

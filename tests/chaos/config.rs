@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use crate::actions::schemas::SUBJECT;
 use crate::brokers::Broker;
+use crate::duplicates::causes::{LSN_HEADER, POLLS_HEADER, TIME_COLUMN_HEADER};
 use crate::ledger::{OMITTED_MEMBER, max_event_bytes};
-use crate::relay::Relay;
+use crate::relay::{Relay, UNNAMED_PROCESS};
 use crate::reporting::quick_alert_rules;
 use crate::table::StatusColumn;
 use crate::walk::Walk;
@@ -83,9 +84,14 @@ impl Walk<'_> {
         if (index + self.generation).is_multiple_of(2) {
             route["converters"] = json!({"headers": "simple"});
         }
-        // The column `record_time` gives some Kafka records a timestamp that is hours old.
-        if matches!(self.scenario.sinks[relay.sink], Broker::Kafka) {
-            route["timestamp"] = json!({"column": "record_time"});
+        match self.scenario.sinks[relay.sink] {
+            Broker::Kafka => self.adapt_route_to_kafka(&mut route, relay),
+            // Headers are part of the deduplication ID, so they must be the same from every
+            // process.
+            broker if broker.deduplicates() => {
+                route["headers"]["process"] = json!(UNNAMED_PROCESS.to_string());
+            }
+            _ => {}
         }
 
         // Enable spans and alerts, so that the walk can search them for leaked payloads. A logical
@@ -113,6 +119,22 @@ impl Walk<'_> {
             config["max_rate"] = json!(rate);
         }
         config
+    }
+
+    /// Adds the headers by which the walk explains a duplicate. It also makes the records either
+    /// findable after a takeover, or old enough for the broker to forget their producer.
+    fn adapt_route_to_kafka(&self, route: &mut Value, relay: &Relay) {
+        route["headers"][LSN_HEADER] = json!("${@lsn}");
+        if relay.polls {
+            route["headers"][POLLS_HEADER] = json!("yes");
+        }
+        if self.scenario.has_findable_records && !relay.polls {
+            route["headers"]["process"] = json!(UNNAMED_PROCESS.to_string());
+        } else {
+            // The column `record_time` gives some records a timestamp that is hours old.
+            route["timestamp"] = json!({"column": "record_time"});
+            route["headers"][TIME_COLUMN_HEADER] = json!("record_time");
+        }
     }
 
     /// Returns a list of `route` and two variants of it: one validates events against a JSON

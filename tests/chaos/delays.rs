@@ -27,9 +27,12 @@ pub struct Arrival {
     pub key: String,
     /// The event's number.
     pub event: usize,
-    /// The number of the process that sent it, from a header. It is always 0 for webhooks, NATS
-    /// and SQS, because they deduplicate only if all processes send the same headers.
+    /// The number of the process that sent it, from a header, or
+    /// [`UNNAMED_PROCESS`](crate::relay::UNNAMED_PROCESS).
     pub process: usize,
+    /// Whether it is a Kafka record that names no process. Unlike the receivers that deduplicate,
+    /// Kafka keeps such a record if a frozen process sends it late.
+    pub hides_process: bool,
 }
 
 /// A fault that can hold up a request.
@@ -37,7 +40,7 @@ pub struct Arrival {
 pub enum DelayCause {
     /// The process is suspended. When it resumes, it sends the events that it had read, even if
     /// another process has taken over.
-    Freeze { process: usize },
+    Freeze { relay: usize, process: usize },
     /// The link is stalled or slow, so a request on one connection can arrive after its retry on
     /// another.
     SinkStall { sink: usize },
@@ -93,7 +96,10 @@ impl Delay {
         let mut later_events = same_key.clone().filter(|received| received.event > late.event);
         let is_from_other_process = |received: &Arrival| received.process != late.process;
         match self.cause {
-            DelayCause::Freeze { process } => {
+            DelayCause::Freeze { relay, .. } if late.hides_process => {
+                late.relay == relay && later_events.next().is_some()
+            }
+            DelayCause::Freeze { process, .. } => {
                 late.process == process && later_events.any(is_from_other_process)
             }
             DelayCause::SinkStall { sink } => {

@@ -53,7 +53,7 @@ impl Fault {
     /// Returns how this fault can make a request arrive after a later one, if it can.
     fn delay_cause(&self) -> Option<DelayCause> {
         match *self {
-            Self::Frozen { process, .. } => Some(DelayCause::Freeze { process }),
+            Self::Frozen { relay, process } => Some(DelayCause::Freeze { relay, process }),
             Self::Stalled { link } if link != POSTGRES_LINK => {
                 Some(DelayCause::SinkStall { sink: link })
             }
@@ -80,6 +80,7 @@ impl Walk<'_> {
     pub fn keep_fault_active(&mut self, fault: Fault) {
         if let Some(cause) = fault.delay_cause() {
             self.delays.begin(cause);
+            self.duplicates.begin_fault(cause);
         }
         if fault.fails_requests() {
             // The fault can fail the requests of a running resend, so tell the walk's checks to
@@ -156,6 +157,7 @@ impl Walk<'_> {
                 last_process: self.processes_started,
             };
             self.delays.end(cause, end);
+            self.duplicates.end_fault(cause);
         }
 
         match fault {

@@ -29,6 +29,7 @@
 //! | `operator` | Runs the fixes that pgoutbox prints, as an operator would |
 //! | `checkpoints` | Checks that no relay blocks PostgreSQL's checkpoints |
 //! | `delays` | Decides whether a frozen process or a stalled link to a sink explains why a record has arrived out of order |
+//! | `duplicates` | Checks that every duplicate in Kafka has a cause that the guarantees allow |
 //! | `harmless` | Checks that an action has neither made a relay need an operator, nor made it redeliver most of a table |
 //! | `incomplete` | Checks that a relay lists a key as incomplete only if the walk has disturbed its resend |
 //! | `last_record` | Checks that each key's last record is its newest event |
@@ -47,6 +48,7 @@ mod checkpoints;
 mod config;
 mod database;
 mod delays;
+mod duplicates;
 mod faults;
 mod harmless;
 mod incomplete;

@@ -325,6 +325,7 @@ impl Walk<'_> {
         self.settled_at = self.step;
         self.totals.add("walks", "settle points", 1);
         self.read_all_deliveries()?;
+        self.check_duplicates()?;
         self.check_receipts()?;
         self.check_problems_have_ended()
     }

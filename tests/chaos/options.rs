@@ -21,6 +21,8 @@ pub struct Options {
     pub starts_with_standby: bool,
     /// Whether all relays read the WAL, and all tables have only a UUID key and a creation time.
     pub has_uuid_tables: bool,
+    /// The setting `prevent_duplicates` of the Kafka sinks. Without it, a walk should fail.
+    pub prevents_duplicates: bool,
     /// The pgoutbox executable under test.
     pub binary: PathBuf,
     /// The previous release, to upgrade from and roll back to.
@@ -52,6 +54,7 @@ impl Options {
             database: if database == "random" { None } else { Some(Database::parse(&database)?) },
             starts_with_standby: env_or("CHAOS_STANDBY", "0") != "0",
             has_uuid_tables,
+            prevents_duplicates: env_or("CHAOS_PREVENT_DUPLICATES", "1") != "0",
             binary: absolute(env_or("CHAOS_BIN", env!("CARGO_BIN_EXE_pgoutbox")))?,
             old_binary,
             log_dir: absolute(env_or("CHAOS_LOGS", "target/chaos"))?,

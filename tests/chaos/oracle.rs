@@ -15,6 +15,7 @@ use crate::faults::Fault;
 use crate::last_record::LastRecord;
 use crate::ledger::{Event, Exposure, Kind, OMITTED_MEMBER, Outcome};
 use crate::postgres::{LOCK_TIMEOUT, UNDEFINED_TABLE};
+use crate::relay::UNNAMED_PROCESS;
 use crate::resends::parse_request_time;
 use crate::walk::Walk;
 
@@ -275,6 +276,7 @@ impl Walk<'_> {
             self.step_and_time()
         );
         self.events[number].history.push(entry);
+        self.remember_kafka_record(sink, relay_and_event, record);
 
         if let Some(pause) = &self.relays[relay].confirmed_pause
             && pause.forbids(sink, number, process, resent_at)
@@ -344,7 +346,9 @@ impl Walk<'_> {
 
         // Remember the key's last record, and any fault that may have delayed it. The next settle
         // point checks that it is the newest event.
-        let arrival = Arrival { relay, sink, key: event.key.clone(), event: number, process };
+        let hides_process = record.place.is_some() && process == UNNAMED_PROCESS;
+        let key = event.key.clone();
+        let arrival = Arrival { relay, sink, key, event: number, process, hides_process };
         let delayed_by = self.delays.record(&arrival);
         let last_record = LastRecord { event: number, resent_at, delayed_by };
         self.last_records.insert((relay, sink, arrival.key), last_record);

@@ -28,6 +28,10 @@ use crate::walk::Walk;
 
 pub const MAX_SHARDS: u16 = 4;
 
+/// The header `process` of the records that must be the same from every process. No process has
+/// this number.
+pub const UNNAMED_PROCESS: usize = 0;
+
 /// The longest retry period, backoff and interval between audits of a relay for which
 /// [`Relay::has_short_waits`] is set.
 pub const SHORT_WAIT_MILLISECONDS: u64 = 1000;
@@ -157,8 +161,8 @@ impl Relay {
 /// A pgoutbox process, which runs either a relay or a command. Dropping it kills the process.
 pub struct Instance {
     pub process: Process,
-    /// The process's serial number in the walk. It is in the names of its files, and in the header
-    /// `process` of its records.
+    /// The process's serial number in the walk. It is in the names of its files, and may be in the
+    /// header `process` of its records.
     pub number: usize,
     /// The configuration at the start, or null if a reload may have changed it.
     pub config: Value,
@@ -232,17 +236,14 @@ pub struct Output {
     pub text: String,
 }
 
-/// Writes a process's configuration file, with its HTTP port and a header that names the process.
+/// Writes a process's configuration file, with its HTTP port. A route without the header `process`
+/// gets one that names the process.
 fn write_config_file(binary: &Binary, config: &Value, port: u16, process: usize) {
     let mut config = config.clone();
-    let sinks = config["sinks"].clone();
     for route in config["routes"].as_array_mut().into_iter().flatten() {
-        // Headers are part of the deduplication ID, so a deduplicating receiver must get the same
-        // ones from every process.
-        let sink = &sinks[route["sink"].as_str().unwrap_or_default()];
-        let deduplicates = ["http", "nats", "sqs"].into_iter().any(|kind| sink.get(kind).is_some());
-        let named_process = if deduplicates { 0 } else { process };
-        route["headers"]["process"] = json!(named_process.to_string());
+        if route["headers"]["process"].is_null() {
+            route["headers"]["process"] = json!(process.to_string());
+        }
     }
     config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
     // A release build takes the harness's token only from its file. Otherwise the commands use the
@@ -263,6 +264,9 @@ impl Walk<'_> {
             Some(old_binary) if self.runs_old_binary => old_binary.clone(),
             _ => self.options.binary.clone(),
         };
+        if self.runs_old_binary {
+            self.duplicates.old_processes.insert(self.processes_started);
+        }
         let binary = Binary { program, config: self.log_dir.join(format!("{name}.yaml")) };
         write_config_file(&binary, &config, port, self.processes_started);
 

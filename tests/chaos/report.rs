@@ -78,6 +78,7 @@ pub fn run_walk(
     let mut walk = Walk::new(seed, options, templates, logs.clone())?;
     let result = expect_sabotage_to_be_caught(walk.run());
 
+    walk.report_duplicates(seed)?;
     for event in &walk.events {
         walk.totals.add_event(event);
     }
@@ -105,9 +106,11 @@ pub fn run_walk(
         required_env("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
     let standby_variable = if options.starts_with_standby { " CHAOS_STANDBY=1" } else { "" };
     let tables_variable = if options.has_uuid_tables { " CHAOS_TABLES=uuid" } else { "" };
+    let duplicates_variable =
+        if options.prevents_duplicates { "" } else { " CHAOS_PREVENT_DUPLICATES=0" };
     let report = format!(
         "{error}\n  {:?}\n  steps:{}\n  logs: {}\n  \
-         repeat: make chaos CHAOS_SEED={seed} CHAOS_ACTIONS={actions} CHAOS_FAULTS={faults}{standby_variable}{tables_variable}{}{}",
+         repeat: make chaos CHAOS_SEED={seed} CHAOS_ACTIONS={actions} CHAOS_FAULTS={faults}{standby_variable}{tables_variable}{duplicates_variable}{}{}",
         walk.scenario,
         walk.step_log,
         logs.display(),

@@ -12,6 +12,8 @@
 //! as a key's last record only if the relay's status shows a matching subject, which
 //! `find_excusing_subject` returns.
 
+mod duplicates;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -21,13 +23,15 @@ use tokio::time::Instant;
 use crate::delays::{Arrival, DelayCause, Delays, FaultEnd, MAX_LATENESS};
 use crate::incomplete::{Disturbance, Entry, IncompleteList, ResentRecord, Subject};
 use crate::oracle::reason_to_postpone;
+use crate::relay::UNNAMED_PROCESS;
 
-const FREEZE: DelayCause = DelayCause::Freeze { process: 1 };
+const FREEZE: DelayCause = DelayCause::Freeze { relay: 0, process: 1 };
 const SINK_STALL: DelayCause = DelayCause::SinkStall { sink: 0 };
 
 /// Panics at the first wrong decision.
 pub fn run() {
     a_freeze_excuses_only_the_superseded_process();
+    a_freeze_excuses_an_unnamed_process_only_of_its_relay();
     a_sink_stall_excuses_only_a_request_that_was_retried();
     a_fault_excuses_nothing_that_came_after_it();
     an_entry_needs_a_disturbance_that_matches_its_cause();
@@ -35,12 +39,13 @@ pub fn run() {
     an_entry_for_a_key_excuses_only_what_it_names();
     an_entry_for_a_table_excuses_only_its_own_resend();
     a_broken_query_does_not_postpone_a_check();
+    duplicates::run();
 }
 
 /// Builds a record of the key `t0k1` that relay 0 has sent to sink 0. Events and processes are
 /// numbered in the order of their creation.
 fn arrival(event: usize, process: usize) -> Arrival {
-    Arrival { relay: 0, sink: 0, key: "t0k1".to_owned(), event, process }
+    Arrival { relay: 0, sink: 0, key: "t0k1".to_owned(), event, process, hides_process: false }
 }
 
 /// Returns an active fault during which `process` has delivered the events 1 and 2.
@@ -85,6 +90,18 @@ fn a_freeze_excuses_only_the_superseded_process() {
         fault_with_deliveries_by(FREEZE, 2).record(&at_other_sink),
         None,
         "excused although nothing overtook the record at that sink"
+    );
+}
+
+fn a_freeze_excuses_an_unnamed_process_only_of_its_relay() {
+    let late = Arrival { hides_process: true, ..arrival(1, UNNAMED_PROCESS) };
+    assert_eq!(fault_with_deliveries_by(FREEZE, UNNAMED_PROCESS).record(&late), Some(FREEZE));
+
+    let of_other_relay = DelayCause::Freeze { relay: 1, process: 1 };
+    assert_eq!(
+        fault_with_deliveries_by(of_other_relay, UNNAMED_PROCESS).record(&late),
+        None,
+        "excused by a freeze of another relay"
     );
 }
 

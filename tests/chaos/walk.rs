@@ -19,6 +19,7 @@ use crate::common::mock_registry::MockRegistry;
 use crate::common::proxy::Proxy;
 use crate::database::Database;
 use crate::delays::Delays;
+use crate::duplicates::Duplicates;
 use crate::faults::Fault;
 use crate::last_record::{KeyAtSink, LastRecord};
 use crate::ledger::Event;
@@ -49,6 +50,9 @@ pub struct Scenario {
     pub sinks: [Broker; 2],
     /// The setting `merge_requests` of the Kafka sinks.
     pub merges_requests: bool,
+    /// Whether the Kafka records of a relay in WAL mode are the same from every process, and have
+    /// the commit time. Only then can a relay find them after a takeover.
+    pub has_findable_records: bool,
     /// Whether every payload is JSON with a member that the routes `omit`.
     pub omits_member: bool,
     pub postgres: Version,
@@ -86,6 +90,8 @@ pub struct Walk<'a> {
     pub last_records: BTreeMap<KeyAtSink, LastRecord>,
     /// The recent faults that can explain a late record.
     pub delays: Delays,
+    /// The records in Kafka, and what can explain a duplicate among them.
+    pub duplicates: Duplicates,
     /// How many keys of each source get no more events. The walk retires keys so that their last
     /// records stay last. Otherwise, a relay could wrongly end a key on an old event, and the
     /// key's next event would hide that.
@@ -150,6 +156,8 @@ impl<'a> Walk<'a> {
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
             // Every third seed turns merging off.
             merges_requests: seed % 3 != 1,
+            // Every seventh seed tests old timestamps in WAL mode instead.
+            has_findable_records: seed % 7 != 1,
             // Two of every four seeds omit a member, so that both modes do. The old binary does not
             // know the setting.
             omits_member: seed % 4 >= 2 && options.old_binary.is_none(),
@@ -182,6 +190,9 @@ impl<'a> Walk<'a> {
             if matches!(broker, Broker::Kafka) && !scenario.merges_requests {
                 destination.sink["kafka"]["merge_requests"] = false.into();
             }
+            if matches!(broker, Broker::Kafka) && !options.prevents_duplicates {
+                destination.sink["kafka"]["prevent_duplicates"] = false.into();
+            }
             Ok(destination)
         };
         let destinations =
@@ -197,6 +208,7 @@ impl<'a> Walk<'a> {
             newest_delivered: BTreeMap::new(),
             last_records: BTreeMap::new(),
             delays: Delays::default(),
+            duplicates: Duplicates::default(),
             retired_keys: 0,
             faults: Vec::new(),
             generation: 0,

@@ -236,8 +236,8 @@ impl Walk<'_> {
     }
 }
 
-/// Returns the SQL for the timestamp of the event's Kafka record, where NULL stands for the commit
-/// time.
+/// Returns the SQL for `record_time`, which some routes use as the timestamp of a Kafka record.
+/// NULL stands for the commit time.
 ///
 /// The test's broker forgets an idempotent producer whose last record has a timestamp more than two
 /// hours ago. The old timestamps provoke that, to test that the relay loses no records when it

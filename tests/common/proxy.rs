@@ -32,6 +32,8 @@ enum Mode {
     FreezeOlderThan(Instant),
     /// Each read is delayed by this long, which also limits the bandwidth.
     Slow(Duration),
+    /// Each connection carries at most this many bytes of requests per second.
+    Narrow(usize),
     /// Nothing is forwarded, and new connections are closed immediately.
     Cut,
     /// New connections are closed immediately while this many are open.
@@ -124,6 +126,11 @@ impl Proxy {
 
     pub(crate) fn slow_down(&self, delay: Duration) {
         self.mode.send_replace(Mode::Slow(delay));
+    }
+
+    /// Limits the rate at which each connection forwards requests.
+    pub(crate) fn limit_bandwidth(&self, bytes_per_second: usize) {
+        self.mode.send_replace(Mode::Narrow(bytes_per_second));
     }
 
     pub(crate) fn limit_connections(&self, count: usize) {
@@ -258,10 +265,34 @@ impl ProxiedConnection {
             self.record(client_port, &buffer[..length]);
             self.wait_until_forwarding().await?;
             self.replace_advertised(&mut buffer[..length]);
-            if length == 0 || to.write_all(&buffer[..length]).await.is_err() {
+            let is_request = client_port.is_some();
+            if length == 0 || self.write(&mut to, &buffer[..length], is_request).await.is_err() {
                 return to.shutdown().await.ok();
             }
         }
+    }
+
+    /// Writes all `bytes`. While the bandwidth is limited, a request leaves in small pieces, so
+    /// that the rest follows soon after the limit ends.
+    async fn write(
+        &self,
+        to: &mut WriteHalf<'_>,
+        mut bytes: &[u8],
+        is_request: bool,
+    ) -> io::Result<()> {
+        const PIECES_PER_SECOND: usize = 10;
+
+        while is_request && !bytes.is_empty() {
+            let mode = *self.mode.borrow();
+            let Mode::Narrow(bytes_per_second) = mode else { break };
+            let length = bytes.len().min(bytes_per_second.div_ceil(PIECES_PER_SECOND));
+            let (piece, rest) = bytes.split_at(length);
+            let seconds = length as f64 / bytes_per_second as f64;
+            tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
+            to.write_all(piece).await?;
+            bytes = rest;
+        }
+        to.write_all(bytes).await
     }
 
     fn record(&self, client_port: Option<u16>, bytes: &[u8]) {
@@ -285,7 +316,7 @@ impl ProxiedConnection {
         let is_frozen = |mode: &Mode| match mode {
             Mode::Freeze => true,
             Mode::FreezeOlderThan(since) => accepted_at <= *since,
-            Mode::Pass | Mode::Slow(_) | Mode::Cut | Mode::Limit(_) => false,
+            Mode::Pass | Mode::Slow(_) | Mode::Narrow(_) | Mode::Cut | Mode::Limit(_) => false,
         };
         let mode = *self.mode.wait_for(|mode| !is_frozen(mode)).await.ok()?;
         if let Mode::Slow(delay) = mode {

@@ -196,6 +196,13 @@ impl Host {
             config["source"]["postgres"]["wal_sender_timeout"] = json!(WAL_SENDER_TIMEOUT);
         }
 
+        // A record in Kafka must name the host's process, so that the walk recognizes a late one.
+        if walk.scenario.sinks[sink] == Broker::Kafka {
+            for route in config["routes"].as_array_mut().into_iter().flatten() {
+                route["headers"]["process"] = Value::Null;
+            }
+        }
+
         // With short waits, an instance retries soon after its path has returned.
         walk.relays[relay].has_short_waits = true;
         let instances = walk.start_instances(relay, walk.relays[relay].all_shards(), &config)?;
