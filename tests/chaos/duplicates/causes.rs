@@ -62,6 +62,9 @@ pub enum Cause {
     DelayedLink,
     /// A process has outlived a takeover, after which the earlier copy may have arrived.
     LivePredecessor,
+    /// A process has begun a new session while its earlier one may have had events in flight to the
+    /// partition. It then reads no tail.
+    EarlierSessionInFlight,
     /// Another relay or table has used one of the key's IDs in between.
     SharedId,
     /// Another event of the key was repeated in between, which has a cause of its own.
@@ -73,7 +76,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Resend,
         Self::Polling,
         Self::OtherTimestamp,
@@ -88,6 +91,7 @@ impl Cause {
         Self::Frozen,
         Self::DelayedLink,
         Self::LivePredecessor,
+        Self::EarlierSessionInFlight,
         Self::SharedId,
         Self::RepeatInKey,
         Self::TimeBackward,
@@ -186,6 +190,7 @@ impl Evidence<'_> {
         self.cause_in_copies(earlier, duplicate)
             .or_else(|| self.cause_in_log(duplicate))
             .or_else(|| self.cause_of_unreadable_copy(earlier))
+            .or_else(|| self.had_events_in_flight(repeat).then_some(Cause::EarlierSessionInFlight))
             .or_else(|| self.cause_in_partition(repeat))
     }
 
@@ -240,6 +245,28 @@ impl Evidence<'_> {
             (Cause::DelayedLink, was_delayed),
             (Cause::LivePredecessor, takeovers.iter().any(|it| self.has_live_predecessor(it))),
         ])
+    }
+
+    /// Whether a process has succeeded itself while a record of the partition was on its way, or
+    /// while a stall could hold up an acknowledgement.
+    fn had_events_in_flight(&self, repeat: Repeat) -> bool {
+        let duplicate = &self.records[repeat.duplicate];
+        let lines = self.lines_until_read(duplicate, duplicate.place.timestamp);
+        let mut reopenings = lines.filter(|line| self.predecessor(line) == Some(line.process));
+        reopenings.any(|&LogLine { time, .. }| {
+            let is_on_its_way = |it: &KafkaRecord| {
+                it.relay == duplicate.relay
+                    && it.place.partition == duplicate.place.partition
+                    && (it.place.timestamp..=it.read_at).contains(&time)
+            };
+            let is_active_stall = |it: &FaultPeriod| {
+                it.cause == DelayCause::SinkStall { sink: self.sink }
+                    && it.start <= time
+                    && it.end.is_none_or(|end| time <= end + LINK_MARGIN_MS)
+            };
+            self.records[repeat.earlier..repeat.duplicate].iter().any(is_on_its_way)
+                || self.faults.iter().any(is_active_stall)
+        })
     }
 
     /// Looks for a cause among the partition's records between the two copies.
@@ -307,13 +334,17 @@ impl Evidence<'_> {
 
     /// Whether another process had the slot before `takeover`, and has logged something since.
     fn has_live_predecessor(&self, takeover: &LogLine) -> bool {
-        let is_earlier = |it: &&LogLine| it.signal == takeover.signal && it.time < takeover.time;
-        let Some(predecessor) = self.log.iter().rfind(is_earlier) else { return false };
-        predecessor.process != takeover.process
-            && self
-                .log
-                .iter()
-                .any(|it| it.process == predecessor.process && it.time > takeover.time)
+        let Some(predecessor) = self.predecessor(takeover) else { return false };
+        predecessor != takeover.process
+            && self.log.iter().any(|it| it.process == predecessor && it.time > takeover.time)
+    }
+
+    /// If `line` reports a takeover, returns the process that had the slot before.
+    fn predecessor(&self, line: &LogLine) -> Option<usize> {
+        let Signal::Takeover { .. } = line.signal else { return None };
+        let earlier =
+            self.log.iter().rfind(|it| it.signal == line.signal && it.time < line.time)?;
+        Some(earlier.process)
     }
 
     /// Returns the lines of the record's relay from `start` until the harness read the record.

@@ -17,6 +17,7 @@ pub fn run() {
     a_plain_kill_excuses_no_duplicate();
     a_log_line_excuses_only_its_own_relay_and_time();
     a_delay_excuses_only_a_copy_that_may_have_been_unreadable();
+    a_new_session_excuses_only_a_partition_with_events_in_flight();
     a_record_excuses_only_its_own_key_or_partition();
     a_log_line_is_recognized_by_its_message();
 }
@@ -120,6 +121,17 @@ fn a_delay_excuses_only_a_copy_that_may_have_been_unreadable() {
     let mut history = with_fault(freeze(0), TAKEOVER_AT);
     history.records[0].read_at = TAKEOVER_AT - 1;
     assert_eq!(history.causes(), [None, Some(Cause::Frozen)], "excused a readable copy");
+}
+
+fn a_new_session_excuses_only_a_partition_with_events_in_flight() {
+    let mut history = History::plain_kill();
+    history.log[1].process = 1;
+    history.records.truncate(3);
+    assert_eq!(history.causes(), [Some(Cause::EarlierSessionInFlight)]);
+
+    history.records[0].read_at = TAKEOVER_AT - 1;
+    history.records[1].place.partition = 1;
+    assert_eq!(history.causes(), [None], "excused although nothing was in flight there");
 }
 
 fn a_record_excuses_only_its_own_key_or_partition() {
