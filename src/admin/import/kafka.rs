@@ -145,8 +145,10 @@ fn report_exactly_once(connector: &DebeziumConnector) {
     if is_required || is_enabled {
         connector.record_difference(
             DifferenceKind::ExactlyOnce,
-            "Delivery is at least once instead of exactly once. Consumers must discard duplicates \
-             by their `id` header: see docs/inbox.md."
+            "Delivery is at least once instead of exactly once. Grant the relay the ACL `Read` on \
+             the topics, so that a crash normally repeats no record whose timestamp is the commit \
+             time. Other faults, such as a frozen process, still can, so consumers must discard \
+             duplicates by their `id` header: see docs/duplicates.md."
                 .to_owned(),
         );
     } else if of_connector.is_some() && of_worker.is_none() {

@@ -192,6 +192,7 @@ fn exactly_once_delivery_fails_strict_if_the_connector_or_its_worker_turns_it_on
         );
     }
     assert_contains(&summary("requested", "").to_string(), "The worker does not enable");
+    assert_contains(&summary("required", "").to_string(), "`Read`");
 }
 
 #[test]
