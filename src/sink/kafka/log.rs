@@ -1,5 +1,4 @@
-//! Reads records back from Kafka topics, for `pgoutbox verify` and `pgoutbox trace`. The relay
-//! itself never does that.
+//! Reads records back from Kafka topics, for `pgoutbox verify` and `pgoutbox trace`.
 //!
 //! Reading creates no topic, joins no consumer group and commits no offset. Partitions are assigned
 //! directly, and each is read over a *span* of offsets that is fixed beforehand, so that records
@@ -36,6 +35,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A read fails if it receives nothing for this long.
 const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a read waits for the open transactions of other producers, and how often it checks.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
+const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most records that are passed to the caller at once.
 const MAX_BATCH_RECORDS: usize = 1000;
@@ -160,7 +163,7 @@ impl TopicLogs {
     }
 
     /// Returns each partition's span from `since`, in milliseconds since the Unix epoch, to its
-    /// current end. With `None`, the spans cover all remaining records.
+    /// high watermark. With `None`, the spans cover all remaining records.
     pub async fn spans(
         &self,
         topic: &str,
@@ -169,7 +172,11 @@ impl TopicLogs {
         let this = self.clone();
         let topic = topic.to_owned();
         run_blocking(move || {
-            let client = consumer(&this.properties, this.login.as_deref())?;
+            // With `read_committed`, a span would end where another producer's open transaction
+            // begins, and the events behind that would seem to be missing.
+            let mut properties = this.properties.clone();
+            properties.set("isolation.level", "read_uncommitted");
+            let client = consumer(&properties, this.login.as_deref())?;
             let spans = this.fetch_spans(&client, &topic, since);
             spans.map_err(|error| this.unreadable(&topic, error::code(&error)))
         })
@@ -235,6 +242,7 @@ impl TopicLogs {
     ) -> Result<(), Failure> {
         let mut batch = Vec::new();
         let client = consumer(&self.properties, self.login.as_deref())?;
+        self.await_transactions(&client, topic, spans)?;
         self.each_message(&client, topic, spans, |message| {
             batch.push(TopicRecord::of(message, headers));
             if batch.len() < MAX_BATCH_RECORDS {
@@ -246,9 +254,41 @@ impl TopicLogs {
         Ok(())
     }
 
+    /// Waits until no transaction is open within `spans`. A consumer stops at an open transaction
+    /// as it does at the end of a partition, and cannot tell the two apart.
+    fn await_transactions(
+        &self,
+        client: &BaseConsumer<QuietContext>,
+        topic: &str,
+        spans: &[PartitionSpan],
+    ) -> Result<(), Failure> {
+        let mut deadline = None;
+        for &PartitionSpan { partition, end, .. } in spans.iter().filter(|it| it.start < it.end) {
+            loop {
+                let (_, readable_end) = client
+                    .fetch_watermarks(topic, partition.cast_signed(), REQUEST_TIMEOUT)
+                    .map_err(|error| self.unreadable(topic, error::code(&error)))?;
+                if readable_end >= end {
+                    break;
+                }
+                let now = Instant::now();
+                if now >= *deadline.get_or_insert(now + TRANSACTION_TIMEOUT) {
+                    let message = format!(
+                        "partition {partition} of topic `{topic}` cannot be read beyond offset \
+                         {readable_end}, where another producer has an open transaction"
+                    );
+                    let fix = "try again when that transaction has ended";
+                    return Err(Failure::transient(message).fix(fix));
+                }
+                std::thread::park_timeout(TRANSACTION_POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
     /// Passes the messages of `spans` to `on_message`, until that returns `false`. Each partition
     /// is paused at the end of its span and never resumed, so do not use the same `client` for
-    /// the same topic again.
+    /// the same topic again. No transaction may be open within the spans.
     fn each_message(
         &self,
         client: &BaseConsumer<QuietContext>,

@@ -102,6 +102,7 @@ impl TopicLogs {
         run_blocking(move || {
             let mut found = None;
             let client = consumer(&this.properties, this.login.as_deref())?;
+            this.await_transactions(&client, &topic, &[span])?;
             // The closure returns `false` to stop reading after the first record.
             this.each_message(&client, &topic, &[span], |message| {
                 found = Some(WholeRecord::of(message));
