@@ -84,6 +84,9 @@ pub struct KafkaConfig {
     /// Whether a producer sends the batches of several partitions in one request. If not,
     /// librdkafka runs as if it were not patched.
     pub merge_requests: bool,
+    /// Whether a session reads the ends of the partitions, and leaves out the events that an
+    /// earlier one has already written.
+    pub prevent_duplicates: bool,
     /// How long the brokers remember an idle idempotent producer (`producer.id.expiration.ms`), as
     /// the user states it. If a broker reports a shorter time, the sink uses the broker's.
     pub producer_expiry: Option<Duration>,
@@ -102,6 +105,7 @@ impl KafkaConfig {
             min_producers: 1,
             max_producers: 8,
             merge_requests: true,
+            prevent_duplicates: true,
             producer_expiry: None,
         }
     }
@@ -337,6 +341,7 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "min_producers",
         "max_producers",
         "merge_requests",
+        "prevent_duplicates",
         "producer_expiry",
     ])?;
     let brokers = fields.require("brokers", "unset:9092", parse_brokers)?;
@@ -365,6 +370,9 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
     let merge_requests = fields.read_or("merge_requests", "true", |value| {
         value.choice(&[("true", true), ("false", false)])
     })?;
+    let prevent_duplicates = fields.read_or("prevent_duplicates", "true", |value| {
+        value.choice(&[("true", true), ("false", false)])
+    })?;
     let producer_expiry = fields
         .read("producer_expiry", |value| value.duration_at_least(Duration::from_millis(1)))?;
     Ok(KafkaConfig {
@@ -376,6 +384,7 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         min_producers,
         max_producers,
         merge_requests,
+        prevent_duplicates,
         producer_expiry,
     })
 }

@@ -823,6 +823,16 @@ fn max_delay_is_divided_among_reader_pause_sink_delay_and_client_linger() {
 }
 
 #[test]
+fn kafka_duplicates_are_prevented_unless_that_is_turned_off() {
+    for (key, expected) in [("", true), (", prevent_duplicates: false", false)] {
+        let sinks = format!("sinks:\n  events: {{kafka: {{brokers: b:9092{key}}}}}\n");
+        let (_, sink) = parse(&config_text(SLOT_LINE, &sinks)).unwrap().sinks.remove(0);
+        let SinkConfig::Kafka(kafka) = sink else { panic!("not a Kafka sink") };
+        assert_eq!(kafka.prevent_duplicates, expected, "{key}");
+    }
+}
+
+#[test]
 fn kafka_requests_are_merged_unless_that_is_turned_off() {
     for (key, expected) in [("", true), (", merge_requests: false", false)] {
         let sinks = format!("sinks:\n  events: {{kafka: {{brokers: b:9092{key}}}}}\n");

@@ -52,6 +52,7 @@
 //! | `error` | Messages and fixes for Kafka's error codes |
 //! | `expiry_reader` | Periodically reading the producer expiry and the topics' retention from the brokers |
 //! | `failures` | Finding the event or topic that made deliveries fail |
+//! | `fetch` | Fetching committed records without a consumer group |
 //! | `health` | Whether the cluster is reachable, and whether a partition hangs or is only slow |
 //! | `history`, `loss_checker` | Deciding whether a topic has lost records, and reading the partitions' ends for that |
 //! | `identity` | The cluster's ID, as receipts store it |
@@ -96,6 +97,7 @@ mod driver;
 mod error;
 mod expiry_reader;
 mod failures;
+mod fetch;
 mod health;
 mod history;
 mod identity;
@@ -126,6 +128,7 @@ mod sockets;
 mod start;
 mod statistics;
 mod submission;
+mod tail_reader;
 pub mod tails;
 mod throttle;
 mod time;
@@ -158,9 +161,11 @@ use self::shared::Shared;
 use self::size::SizeVerdict;
 pub use self::start::KafkaStartOptions;
 use self::submission::RecordToSend;
+use self::tail_reader::TailReader;
+use self::tails::{IdHeaders, Offer};
 use self::topic::{Topic, TopicState, Topics};
 use super::{
-    Capabilities, DeliveryId, Lane, LaneLimit, Outcome, Recall, SessionNews, SinkClient,
+    Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Outcome, Recall, SessionNews, SinkClient,
     SinkDiagnostics, SinkUpdate,
 };
 use crate::primitives::failure::Failure;
@@ -181,6 +186,10 @@ pub struct KafkaSink {
     active: Arc<Mutex<ActivePool>>,
     /// A snapshot of the shared topic table. It is refreshed when an event names a new topic.
     topics: Arc<Topics>,
+    /// How the records of events are recognized. It is `None` without `prevent_duplicates`.
+    id_headers: Option<Arc<IdHeaders>>,
+    /// This exists from the start of a session until it has caught up.
+    tail_reader: Option<TailReader>,
     driver: Thread,
     /// Completes when the driver's thread ends.
     driver_exit: oneshot::Receiver<()>,
@@ -350,7 +359,10 @@ impl SinkClient for KafkaSink {
                 for topic in &self.shared.topics().list {
                     topic.lock().begin_session();
                 }
+                let id_headers = self.id_headers.as_ref();
+                self.tail_reader = id_headers.map(|names| TailReader::new(&self.shared, names));
             }
+            SessionNews::CaughtUp => self.tail_reader = None,
             SessionNews::LatestRecords(records) => {
                 let own = records.iter().filter(|record| record.sink == self.shared.name);
                 *self.shared.receipted_records.lock() = own.cloned().collect();
@@ -368,6 +380,18 @@ impl SinkClient for KafkaSink {
         for topic in &self.topics.list {
             topic.lock().adopt_pending_count();
         }
+    }
+
+    /// Looks for the record that [`Self::enqueue`] would write, in the [`tails`] of the session.
+    fn find(&mut self, lane: Lane, event: &RoutedEvent, is_candidate: bool) -> Lookup {
+        let Some(reader) = &mut self.tail_reader else { return Lookup::Absent };
+        let (topic_index, _) = partition::topic_and_partition(lane);
+        let Some(topic) = self.topics.by_index(topic_index) else { return Lookup::Absent };
+
+        let retention = topic.lock().retention;
+        let time = RecordTime::choose(event, retention, now_ms());
+        let has_in_flight = self.topics.has_in_flight(lane);
+        reader.find(Offer { lane, event, time: &time, is_candidate, has_in_flight })
     }
 
     /// Gives one event to a producer, which copies it. An event that the broker would certainly
@@ -474,6 +498,7 @@ impl SinkClient for KafkaSink {
     }
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
+        self.tail_reader = None;
         Box::pin(async move {
             self.request_stop(Instant::now() + grace);
             let timeout = grace + DRIVER_EXIT_TIMEOUT;

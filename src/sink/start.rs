@@ -78,6 +78,7 @@ pub async fn start(
                 window_bytes: config.source.limits().window_bytes,
                 max_event_size: config.source.limits().max_event_size,
                 topics: &literal_destinations(config, index),
+                id_headers: kafka::tails::IdHeaders::of_routes(&config.routes),
                 is_dry_run: is_test_start,
                 broker_wait,
                 mailbox,

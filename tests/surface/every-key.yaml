@@ -42,6 +42,7 @@ sinks:
       min_producers: 2
       max_producers: 4
       merge_requests: false
+      prevent_duplicates: false
       producer_expiry: 1d
       create_topics: {partitions: 1, replication_factor: 1, config: {}}
 routes:

@@ -1,6 +1,6 @@
 //! Reads the metadata and the settings of topics and brokers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use rdkafka::ClientContext;
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
 use rdkafka::client::Client as NativeClient;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::{Metadata, MetadataBroker, MetadataPartition, MetadataTopic};
 use tokio::runtime::Handle;
@@ -19,6 +20,15 @@ use crate::primitives::failure::Failure;
 
 /// The timeout of one metadata or admin request.
 pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// With more topics than this, one request for all of the cluster's topics replaces their lookups.
+const MAX_SEPARATE_LOOKUPS: usize = 16;
+
+/// librdkafka's time for a request for offsets grows with the square of its partitions.
+pub(super) const MAX_PARTITIONS_PER_REQUEST: usize = 500;
+
+/// A client that reads offsets or records.
+pub(super) type Reader = BaseConsumer<QuietContext>;
 
 #[derive(Debug)]
 pub(super) enum Lookup {
@@ -94,6 +104,22 @@ pub(super) fn look_up_topic(
         client.fetch_metadata(Some(topic), ADMIN_TIMEOUT).map_err(|error| error::code(&error))?;
     let found = metadata.topics().iter().find(|found| found.name() == topic);
     Ok(found.map_or(Lookup::Pending, Lookup::of))
+}
+
+/// Returns the metadata of topics by name. It is incomplete if a request gets no answer.
+pub(super) fn look_up_topics<'a>(
+    client: &NativeClient<impl ClientContext>,
+    names: impl IntoIterator<Item = &'a str>,
+) -> HashMap<String, Lookup> {
+    let names = BTreeSet::from_iter(names);
+    if names.len() <= MAX_SEPARATE_LOOKUPS {
+        let look_up = |name: &str| Some((name.to_owned(), look_up_topic(client, name).ok()?));
+        return names.into_iter().map_while(look_up).collect();
+    }
+    let all_topics = None;
+    let metadata = client.fetch_metadata(all_topics, ADMIN_TIMEOUT);
+    let topics = metadata.iter().flat_map(Metadata::topics);
+    topics.map(|topic| (topic.name().to_owned(), Lookup::of(topic))).collect()
 }
 
 /// An admin client with its own connections, which close when it is dropped. Its methods block, so

@@ -5,13 +5,14 @@
 //! that the leader advertises. If that address is meant for other clients, such as a container name
 //! or an internal network, the bootstrap servers answer but no event arrives.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rdkafka::admin::ResourceSpecifier;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::DeliveryResult;
 use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
@@ -21,7 +22,8 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
-use super::admin::{Admin, ClusterDefaults, Lookup, look_up_topic};
+use super::admin::{Admin, ClusterDefaults, Lookup, QuietContext, Reader, look_up_topic};
+use super::fetch::{self, FetchStart, Fetched, Fetcher};
 use super::settings::TopicSettings;
 use super::token::{self, Token};
 use super::{error, properties};
@@ -33,6 +35,9 @@ pub use super::settings::number;
 
 /// How long it may take to discover the brokers, and then to connect to each.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the brokers may take to allow or refuse a fetch.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Broker {
@@ -139,6 +144,52 @@ pub async fn describe_cluster(
             .map_err(|error| no_response(&error_context, &error))
     })
     .await
+}
+
+/// Returns those of the existing `topics` from which the brokers refuse a fetch. The fetch starts
+/// at the end of a partition. A topic for which no answer arrives is not returned.
+///
+/// # Errors
+///
+/// Fails if a property is invalid, or no login token can be obtained.
+pub async fn topics_without_read_access(
+    config: &KafkaConfig,
+    client_id: &str,
+    topics: Vec<String>,
+) -> Result<Vec<String>, Failure> {
+    let forbid_auto_creation = true;
+    let properties =
+        fetch::properties(&properties::client(config, client_id, forbid_auto_creation));
+    let token = token::get(config).await?;
+    run_blocking(move || {
+        let client = Reader::from_config_and_context(&properties, QuietContext)
+            .map_err(|error| error::client_creation_failed(&error))?;
+        if let Some(token) = &token {
+            token.apply_to(client.client());
+        }
+        Ok(refused_fetches(&client, &topics))
+    })
+    .await
+}
+
+fn refused_fetches(client: &Reader, topics: &[String]) -> Vec<String> {
+    let starts =
+        Vec::from_iter(topics.iter().map(|topic| FetchStart { topic, partition: 0, offset: None }));
+    let Ok(fetcher) = Fetcher::start(client, &starts) else { return Vec::new() };
+
+    // For each topic that has an answer, this says by its index whether the fetch was refused.
+    let mut answers = BTreeMap::new();
+    let deadline = Instant::now() + FETCH_TIMEOUT;
+    while answers.len() < topics.len()
+        && let Some(remaining) = deadline.checked_duration_since(Instant::now())
+    {
+        fetcher.poll(remaining, |index, fetched| {
+            let is_refused = matches!(fetched, Fetched::Error(Code::TopicAuthorizationFailed));
+            answers.insert(index, is_refused);
+        });
+    }
+    let refused = answers.into_iter().filter(|(_, is_refused)| *is_refused);
+    refused.filter_map(|(index, _)| topics.get(index).cloned()).collect()
 }
 
 /// Runs a blocking request to the brokers on Tokio's pool of blocking threads.

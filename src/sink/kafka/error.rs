@@ -214,6 +214,17 @@ impl ErrorContext {
         self.add_acl_command(&operations.chain(["--topic", topic]).collect::<Vec<_>>())
     }
 
+    /// Returns how to let the relay read all of `topics`.
+    pub fn read_access_fix(&self, topics: &[&str]) -> String {
+        if self.uses_iam {
+            let topics = Vec::from_iter(topics.iter().map(|topic| format!("topic `{topic}`")));
+            return allow_in_iam(&["Read"], &topics.join(", "));
+        }
+        let mut arguments = vec!["--operation", "Read"];
+        arguments.extend(topics.iter().flat_map(|&topic| ["--topic", topic]));
+        self.add_acl_command(&arguments)
+    }
+
     fn add_acl_command(&self, arguments: &[&str]) -> String {
         let principal = format!("User:{}", self.user.as_deref().unwrap_or("<principal>"));
         let add = ["--add", "--allow-principal", &principal];

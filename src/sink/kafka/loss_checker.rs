@@ -6,18 +6,17 @@
 //! readings use a separate thread and client, so that no delivery waits for them. They need only
 //! the `Describe` ACL, and create no topic.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use rdkafka::config::FromClientConfigAndContext as _;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::KafkaError;
 use rdkafka::{Offset, TopicPartitionList};
 use tokio::time::Instant;
 
-use super::admin::{ADMIN_TIMEOUT, Lookup, QuietContext, look_up_topic};
+use super::admin::{ADMIN_TIMEOUT, Lookup, MAX_PARTITIONS_PER_REQUEST, Reader, look_up_topics};
 use super::shared::Shared;
 use super::topic::{Topic, Topics};
 use crate::primitives::sabotage;
@@ -33,13 +32,6 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Fewer readings without an answer may only mean that a broker is restarting.
 const UNANSWERED_READINGS_TO_WARN: u32 = 5;
-
-/// With more topics than this, one request for all of the cluster's topics replaces their lookups.
-const MAX_SEPARATE_LOOKUPS: usize = 16;
-/// librdkafka's time for a request grows with the square of its partitions.
-const MAX_PARTITIONS_PER_REQUEST: usize = 500;
-
-type Client = BaseConsumer<QuietContext>;
 
 /// A partition whose end is to be read.
 struct Expectation {
@@ -118,7 +110,8 @@ fn check_ends(sink: &Weak<Shared>, unanswered_readings: &mut u32) -> Option<Dura
     }
     let cluster_id = shared.cluster.get().map(|cluster| cluster.id.clone());
     let name = shared.name.clone();
-    let client = new_client(&shared).ok()?;
+    // A new client has no outdated metadata, and holds no connection between readings.
+    let client = shared.create_offset_reader().ok()?;
     // A strong reference would keep a stopped sink alive during the requests.
     drop(shared);
 
@@ -165,32 +158,14 @@ fn expectations(topics: &Topics) -> Vec<Expectation> {
     expectations
 }
 
-/// Creates the client for one reading. A new client has no outdated metadata, and holds no
-/// connection between readings.
-fn new_client(shared: &Shared) -> Result<Client, KafkaError> {
-    let mut properties = shared.client_properties.clone();
-    properties
-        .remove("group.id")
-        .set("allow.auto.create.topics", "false")
-        // With `read_committed`, a partition would end where another producer's open transaction
-        // begins.
-        .set("isolation.level", "read_uncommitted");
-    let client = Client::from_config_and_context(&properties, QuietContext)?;
-    if let Some(login) = &shared.login {
-        login.subscribe().borrow().apply_to(client.client());
-    }
-    Ok(client)
-}
-
 /// Returns the end offset of each partition whose leader answers. A missing topic is left out,
 /// because an unused one may have been deleted on purpose. Returns `None` without any metadata.
 fn read_ends<'a>(
-    client: &Client,
+    client: &Reader,
     expectations: &'a [Expectation],
 ) -> Option<Vec<(&'a Expectation, i64)>> {
-    let mut names = Vec::from_iter(expectations.iter().map(|expected| &*expected.topic.name));
-    names.dedup();
-    let topics = look_up_topics(client, &names);
+    let names = expectations.iter().map(|expected| &*expected.topic.name);
+    let topics = look_up_topics(client.client(), names);
     if topics.is_empty() {
         return None;
     }
@@ -222,23 +197,8 @@ fn read_ends<'a>(
     Some(ends)
 }
 
-/// Returns the metadata of topics by name. It is incomplete if a request gets no answer.
-fn look_up_topics(client: &Client, names: &[&str]) -> HashMap<String, Lookup> {
-    if names.len() <= MAX_SEPARATE_LOOKUPS {
-        let look_up = |name: &&str| {
-            let found = look_up_topic(client.client(), name).ok()?;
-            Some(((*name).to_owned(), found))
-        };
-        return names.iter().map_while(look_up).collect();
-    }
-    let all_topics = None;
-    let metadata = client.fetch_metadata(all_topics, ADMIN_TIMEOUT);
-    let topics = metadata.iter().flat_map(rdkafka::metadata::Metadata::topics);
-    topics.map(|topic| (topic.name().to_owned(), Lookup::of(topic))).collect()
-}
-
 fn request_ends<'a>(
-    client: &Client,
+    client: &Reader,
     partitions: &[&'a Expectation],
 ) -> Result<Vec<(&'a Expectation, i64)>, KafkaError> {
     let mut request = TopicPartitionList::new();

@@ -12,12 +12,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
-use rdkafka::config::ClientConfig;
+use rdkafka::config::{ClientConfig, FromClientConfigAndContext as _};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::admin::Admin;
+use super::admin::{Admin, QuietContext, Reader};
 use super::error::ErrorContext;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
@@ -97,11 +98,33 @@ impl Shared {
 
     fn admin_with(&self, properties: &ClientConfig) -> Result<Admin, KafkaError> {
         let admin = Admin::new(properties, self.runtime.clone())?;
-        if let Some(login) = &self.login {
-            let credentials = login.subscribe();
-            credentials.borrow().apply_to(admin.client.inner());
-        }
+        self.apply_login(admin.client.inner());
         Ok(admin)
+    }
+
+    /// Creates a client that looks up offsets. It has no group, and creates no topic.
+    pub(super) fn create_offset_reader(&self) -> Result<Reader, KafkaError> {
+        let mut properties = self.client_properties.clone();
+        properties
+            .remove("group.id")
+            .set("allow.auto.create.topics", "false")
+            // With `read_committed`, a partition would end where another producer's open
+            // transaction begins.
+            .set("isolation.level", "read_uncommitted");
+        self.reader_with(&properties)
+    }
+
+    pub(super) fn reader_with(&self, properties: &ClientConfig) -> Result<Reader, KafkaError> {
+        let reader = Reader::from_config_and_context(properties, QuietContext)?;
+        self.apply_login(reader.client());
+        Ok(reader)
+    }
+
+    /// Gives `client` the current credentials, if they rotate.
+    pub(super) fn apply_login(&self, client: &Client<impl ClientContext>) {
+        if let Some(login) = &self.login {
+            login.subscribe().borrow().apply_to(client);
+        }
     }
 
     /// Returns a snapshot of the topic table. It lacks topics that are added later, but shares each

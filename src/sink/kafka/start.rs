@@ -26,6 +26,7 @@ use super::pool::Pool;
 use super::producer::Producer;
 use super::producers::Producers;
 use super::shared::Shared;
+use super::tails::IdHeaders;
 use super::{KafkaSink, TopicLosses, expiry_reader, loss_checker, merging, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::{Failure, FailureClass};
@@ -62,6 +63,7 @@ pub struct KafkaStartOptions<'a> {
     pub max_event_size: usize,
     /// The topics that routes name without placeholders.
     pub topics: &'a [String],
+    pub id_headers: IdHeaders,
     /// Whether this is a test start. It tolerates a missing topic if the relay or the brokers
     /// would create it.
     pub is_dry_run: bool,
@@ -157,7 +159,16 @@ impl KafkaSink {
         let thread = thread::Builder::new().name("kafka-driver".to_owned()).spawn(run);
         let driver = thread.map_err(thread_failure)?.thread().clone();
 
-        Ok(Self { shared, active, topics: Arc::default(), driver, driver_exit })
+        let id_headers = options.config.prevent_duplicates.then(|| Arc::new(options.id_headers));
+        Ok(Self {
+            shared,
+            active,
+            topics: Arc::default(),
+            id_headers,
+            tail_reader: None,
+            driver,
+            driver_exit,
+        })
     }
 }
 

@@ -106,7 +106,7 @@ pub enum Discard {
     #[error("its {records} records would exceed the limit of {MAX_RECORDS} for all partitions")]
     TooLong { records: u64 },
     #[error(
-        "it is readable up to offset {position} of {end}, as with another producer's open \
+        "offsets {position} to {end} are not readable, as behind another producer's open \
          transaction"
     )]
     Incomplete { position: u64, end: u64 },
@@ -281,7 +281,7 @@ impl Tails {
         lanes.into_iter().filter_map(time_out).collect()
     }
 
-    /// Returns the lanes that wait for their tails. Whoever drops the tails must announce them.
+    /// Returns the lanes that wait for their tails.
     pub fn waiting_lanes(&self) -> impl Iterator<Item = Lane> {
         self.reading.iter().copied()
     }

@@ -162,6 +162,26 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
+/// Says what the ACL `Read` would give, if the relay may not read the `denied` topics. This is only
+/// a note, because every event is delivered without it.
+pub(super) fn read_access_note(
+    subject: &str,
+    cluster: &Cluster,
+    denied: &[String],
+) -> Option<Finding> {
+    let topics = Vec::from_iter(cluster.topics.iter().filter(|topic| denied.contains(&topic.name)));
+    if topics.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "{}: a crash or takeover can repeat events; with the ACL `Read`, the relay would find those \
+         that Kafka already has, and not send them again",
+        list_topics(&topics)
+    );
+    let names = Vec::from_iter(topics.iter().map(|topic| topic.name.as_str()));
+    Some(Finding::ok(subject, message).fix(cluster.error_context.read_access_fix(&names)))
+}
+
 /// Lists the topics for a message, such as "topic `a`" or "topics `a`, `b` and 3 more".
 fn list_topics(topics: &[&FoundTopic]) -> String {
     let quoted: Vec<String> =

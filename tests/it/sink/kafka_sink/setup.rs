@@ -9,6 +9,7 @@ use pgoutbox::internals::config::KafkaConfig;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
 use pgoutbox::internals::sink::BrokerWait;
+use pgoutbox::internals::sink::kafka::tails::IdHeaders;
 use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions, TopicLosses};
 
 use super::broker::{Broker, Topic};
@@ -51,6 +52,7 @@ async fn start_driver(
             window_bytes: 1 << 20,
             max_event_size: 1 << 20,
             topics,
+            id_headers: IdHeaders::default(),
             is_dry_run: is_test_start,
             // The start fails if no broker answers.
             broker_wait: BrokerWait::Required,

@@ -202,3 +202,15 @@ fn no_acl_is_advised_for_a_service_without_describe_configs() {
     assert!(findings[0].message.contains("the brokers do not support"), "{}", findings[0]);
     assert!(findings[0].fix.is_none());
 }
+
+#[test]
+fn one_command_grants_read_on_all_topics_that_lack_it() {
+    let topics = vec![healthy("a"), healthy("b"), healthy("c")];
+    let cluster = Cluster { topics, ..Cluster::default() };
+    assert!(read_access_note("sink `events`", &cluster, &[]).is_none());
+
+    let denied = ["a".to_owned(), "c".to_owned()];
+    let note = read_access_note("sink `events`", &cluster, &denied).unwrap().to_string();
+    assert!(note.contains("topics `a`, `c`: a crash or takeover can repeat events"), "{note}");
+    assert!(note.contains("--operation Read --topic a --topic c`"), "{note}");
+}
