@@ -71,6 +71,9 @@ pub enum Setting {
     /// With [`Setting::KafkaBatches`], the broker forgets a producer after this many minutes
     /// instead. Never generated.
     ProducerExpiryMinutes(u32),
+    /// Kafka's client reads the tails of its partitions, to find what an earlier session has sent.
+    /// Commit times then follow the simulated clock.
+    KafkaTails,
 }
 
 /// The limit of [`Setting::AttemptLimit`].
@@ -82,6 +85,23 @@ pub enum BatchError {
     NotLeader,
     /// The leader writes the batch, but its replicas do not confirm that in time.
     TimedOutAfterAppend,
+}
+
+/// What goes wrong when Kafka's client reads the tail of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TailFault {
+    Hangs,
+    Fails,
+    /// The relay lacks the ACL `Read`.
+    Denied,
+    /// The last record is not readable, as behind another producer's open transaction.
+    EndsEarly,
+    TooFewReplicas,
+}
+
+impl TailFault {
+    pub const ALL: [Self; 5] =
+        [Self::Hangs, Self::Fails, Self::Denied, Self::EndsEarly, Self::TooFewReplicas];
 }
 
 /// How a destination misbehaves while its broker is up. Kafka only hangs or is slow.
@@ -160,8 +180,8 @@ pub enum Action {
     /// Commits the application's open transaction, and lets the core read as many changes as it
     /// accepts.
     RunSource,
-    /// The broker stores and acknowledges every message in flight, and the core takes the sink's
-    /// updates.
+    /// The broker answers the reads of tails, and stores and acknowledges every message in flight.
+    /// The core then takes the sink's updates.
     RunSink(Broker),
     /// The store executes its pending jobs, and the core takes the answers.
     RunStore,
@@ -182,6 +202,15 @@ pub enum Action {
     /// The broker forgets the producer however recent its records are, which the sink cannot
     /// foresee. Never generated.
     EvictProducer,
+    /// Kafka answers one read of a tail. This and the next three actions need
+    /// [`Setting::KafkaTails`].
+    ReadTail(usize),
+    /// Every read of a tail has this fault from now on.
+    FailReads(TailFault),
+    AllowReads,
+    /// Sets whether Kafka's retention is so short that an event is late after a few seconds, and
+    /// gets the send time as its timestamp.
+    ShortenRetention(bool),
     /// The core takes the sinks' updates.
     Updates,
     ResetConnection(Broker),
@@ -213,6 +242,8 @@ pub enum Action {
     /// Delivers everything that waits, and checks that every key and the confirmed position keep
     /// moving. Never generated.
     ExpectSteadyCatchUp,
+    /// Kafka must have stored exactly the events with these IDs, in this order. Never generated.
+    ExpectRecords(&'static [usize]),
     /// The store must have exactly this many rows. Never generated.
     ExpectStored(usize),
     /// The relay's latest status must have the state with this name. Never generated.

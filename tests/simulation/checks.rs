@@ -16,7 +16,7 @@ use pgoutbox::internals::relay::{FinalOutcome, ParkedRequest, ReceiptBatch, Stor
 use crate::actions::{Broker, Kind, MAX_ATTEMPTS, NO_KEY, Setting};
 use crate::coverage::{Exemption, Reached};
 use crate::fixtures::payload;
-use crate::sinks::{Message, Observation};
+use crate::sinks::{Message, Observation, partition_log};
 use crate::source::{MAX_BATCH, Stream};
 use crate::store::{Log as _, receipt_key};
 use crate::world::World;
@@ -137,6 +137,9 @@ impl EventFacts {
 impl World<'_> {
     /// Commits the application's open transaction, and creates the facts of its events.
     pub fn commit(&mut self) {
+        if self.has_setting(Setting::KafkaTails) {
+            self.wal.clock_micros = self.now.wall.as_micros();
+        }
         self.wal.commit();
         let first = self.facts.len();
         for event in &self.wal.events[first..] {
@@ -235,8 +238,16 @@ impl World<'_> {
                     }
                 }
             }
+            Observation::Found(message, offset) => {
+                self.trace(("found", message.event, offset));
+                self.coverage.record(Reached::EventFound);
+                self.check_found(&message, offset)?;
+                self.observe_current_partition(&message);
+            }
             Observation::Written(message) => {
                 self.trace(&message);
+                self.coverage
+                    .record_if(Reached::LateRecord, message.is_late() && !message.is_resent);
                 self.check_message(&message)?;
                 // Check the order of a resent message. Brokers keep every message, but the
                 // simulated webhook drops an event that the same resend has already delivered.
@@ -378,6 +389,17 @@ impl World<'_> {
             self.coverage.record_if(Reached::Duplicate, facts.is_written);
             self.coverage.record_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
         }
+        Ok(())
+    }
+
+    /// Checks that the partition has the record of a found event at `offset`, which its receipt
+    /// will name (guarantees 4 and 16).
+    fn check_found(&self, message: &Message, offset: u64) -> Checked {
+        let id = message.event;
+        ensure!(Resend, !message.is_resent, "resent event {id} was found instead of being sent");
+        let log = partition_log(&self.messages, message.lane);
+        let is_there = log.get(offset as usize).is_some_and(|it| it.record == message.record);
+        ensure!(Delivery, is_there, "event {id} was found at offset {offset}, where it is not");
         Ok(())
     }
 

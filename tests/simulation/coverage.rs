@@ -98,6 +98,11 @@ situations! {
     // librdkafka reported a failed batch as delivered because a later one had succeeded, or batches
     // were in flight for so long that the broker might have forgotten their producer.
     ImplicitAck, StaleBatches,
+    // An event was found in the tail of its Kafka partition, or the read of a tail failed or took
+    // too long.
+    EventFound, TailReadFailed, TailReadTimedOut,
+    // An event was sent again because its key's tail had a repeat, or was sent with the send time.
+    RepeatInTail, LateRecord,
 }
 
 /// Why a check was not applied to an event.
@@ -120,6 +125,19 @@ pub enum Exemption {
     /// numbers without warning. That happens only in histories that a test spells out, and
     /// never in random ones.
     ProducerEvicted,
+    /// The event was repeated because its key's records in the tail already had a repeat or a
+    /// resent event.
+    RepeatInTail,
+    /// The event was repeated because it was held while a much later event started the read of its
+    /// partition.
+    OlderThanTail,
+    /// The event was repeated, and is or was parked.
+    RepeatOfParkedEvent,
+    /// The event was repeated in an outage, where it may have been a lookahead probe.
+    RepeatDuringLookahead,
+    /// The record does not count as the last one of its key, which has since been found in another
+    /// partition.
+    LeftInFormerPartition,
 }
 
 /// The counts of one history, or the sum over many.

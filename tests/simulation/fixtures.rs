@@ -80,6 +80,7 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
             // These are applied below, or affect only the simulated environment.
             Setting::HaltingRoute(_)
             | Setting::KafkaBatches
+            | Setting::KafkaTails
             | Setting::ProducerExpiryMinutes(_)
             | Setting::LeakyClient
             | Setting::ResendDuringBacklog

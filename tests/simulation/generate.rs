@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::actions::{
     Action, BatchError, Broker, ConfigEdit, Degradation, Execution, History, Kind, Loss, NO_KEY,
-    Setting, TOPIC_COUNT,
+    Setting, TOPIC_COUNT, TailFault,
 };
 use crate::source::{MAX_BATCH, WAL_BUDGET};
 
@@ -282,6 +282,63 @@ fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
     }
     for _ in 0..rng.random_range(0..=3) {
         actions.push(Action::RunSink(Broker::Kafka));
+    }
+    actions
+}
+
+/// Mixes traffic to Kafka and frequent restarts into the beginning of the seed's ordinary
+/// [`history`], and lets the sink read the tails of its partitions.
+pub fn tail_history(seed: u64) -> History {
+    let History { mut settings, actions: mut background } = history(seed);
+    settings.push(Setting::KafkaTails);
+    // These actions need an idle relay, which the added traffic prevents.
+    background.retain(|action| {
+        !matches!(action, Action::Outage(..) | Action::LongOutage(..) | Action::Isolate(..))
+    });
+
+    // The inverted seed makes these choices independent of the ordinary history's.
+    let mut rng = SmallRng::seed_from_u64(!seed);
+    let mut actions = Vec::new();
+    for other_actions in background.chunks(10).take(10) {
+        actions.extend(tail_round(&mut rng));
+        actions.extend_from_slice(other_actions);
+        let ends = [Action::Stop, Action::LoseSource, Action::Takeover];
+        actions.push(if rng.random_bool(0.7) { Action::Crash } else { pick(&mut rng, &ends) });
+    }
+    History { settings, actions }
+}
+
+/// Commits a few events for Kafka, and lets a session get some way through its backlog.
+fn tail_round(rng: &mut SmallRng) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for _ in 0..rng.random_range(0..=3) {
+        let key = pick(rng, &[0, 0, 1, NO_KEY]);
+        let kafka_topic = pick(rng, &[0, 0, 0, 1]);
+        let kind = if rng.random_bool(0.1) { Kind::Poison } else { Kind::Valid };
+        // The next commit is in the same millisecond, within the second by which a tail reaches
+        // back, or later.
+        let pause = Action::Wait(pick(rng, &[0, 400, 2000]));
+        actions.extend([Action::Insert(key, kafka_topic, kind), Action::Commit, pause]);
+    }
+
+    let fault = Action::FailReads(pick(rng, &TailFault::ALL));
+    actions.push(if rng.random_bool(0.3) { fault } else { Action::AllowReads });
+    actions.push(Action::ShortenRetention(rng.random_bool(0.15)));
+
+    // A session that reads only one transaction interrupts its repeat.
+    actions.push(pick(rng, &[Action::Read(3), Action::RunSource, Action::RunSource]));
+    for _ in 0..rng.random_range(2..=10) {
+        actions.push(match rng.random_range(0..20) {
+            0..12 => Action::RunSink(Broker::Kafka),
+            12..15 => Action::Wait(100),
+            15..17 => Action::Write(Broker::Kafka, rng.random_range(0..6)),
+            17..19 => Action::ReadTail(rng.random_range(0..6)),
+            // This is longer than a session waits for its reads.
+            _ => Action::Wait(11_000),
+        });
+    }
+    if rng.random_bool(0.4) {
+        actions.extend([Action::RunStore, Action::SavePosition]);
     }
     actions
 }

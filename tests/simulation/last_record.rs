@@ -53,6 +53,16 @@ impl World<'_> {
         Ok(true)
     }
 
+    /// Records that the key of a `found` event now belongs to that event's partition. A key can
+    /// leave a partition and return, and its last record is then the last one there.
+    pub fn observe_current_partition(&mut self, found: &Message) {
+        let has_same_key = |it: &&mut Message| it.key == found.key && it.topic == found.topic;
+        for message in self.messages.iter_mut().filter(has_same_key) {
+            message.is_in_former_partition =
+                message.broker != found.broker || message.lane != found.lane;
+        }
+    }
+
     /// Checks each key's last record in each topic, once all faults have ended and the relay is
     /// idle.
     pub fn check_last_records(&mut self) -> Checked {
@@ -81,9 +91,13 @@ impl World<'_> {
                 .push(message);
         }
 
-        for ((key, _), messages) in by_key_and_topic {
+        for ((key, _), mut messages) in by_key_and_topic {
             let ids = Vec::from_iter(messages.iter().map(|it| it.event));
             let newest = ids.iter().copied().filter(|id| is_required(*id)).max();
+            let left_behind = messages.extract_if(.., |it| it.is_in_former_partition).count();
+            if left_behind > 0 && key != NO_KEY {
+                self.coverage.exempt(Exemption::LeftInFormerPartition, left_behind);
+            }
             // An operator can retry an old, abandoned event alone, so such a message does not count
             // as the last record.
             let can_be_last = |message: &&Message| {

@@ -52,6 +52,7 @@
 //! | `batching`, `catch_up` | Script histories for adaptive batching, and for the delivery of parked events after an outage |
 //! | `attempt_limit`, `large_events` | Run histories with `parking.max_attempts` under outages, and with the limit on large parked events |
 //! | `column_holds` | Scripts a history in which a migration leaves the columns of a row uncertain |
+//! | `found_events` | Scripts histories in which a new session finds its events in Kafka, or fails to read them |
 //! | `quota` | Measures the throughput of a sink that sends batches, with and without a quota on its calls |
 //! | `pauses` | Scripts histories in which an operator pauses sinks |
 //! | `producer_expiry`, `withdrawal` | Script histories in which Kafka forgets a producer, or the relay takes events back from a sink |
@@ -83,6 +84,7 @@ mod batching;
 mod catch_up;
 mod column_holds;
 mod conformance;
+mod found_events;
 #[cfg(feature = "sabotage")]
 mod large_events;
 mod pauses;
@@ -110,6 +112,8 @@ const SEEDS_PER_COLUMN_HOLD_HISTORY: u64 = 4;
 const SEEDS_PER_PAUSE_HISTORY: u64 = 3;
 /// One in this many seeds also runs a history in which a sink sends several events per request.
 const SEEDS_PER_REQUEST_BATCH_HISTORY: u64 = 3;
+/// One in this many seeds also runs a history in which Kafka's sink reads its partitions' tails.
+const SEEDS_PER_TAIL_HISTORY: u64 = 2;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
 
@@ -132,6 +136,9 @@ fn generated_histories_keep_the_guarantees() {
         }
         if seed.is_multiple_of(SEEDS_PER_REQUEST_BATCH_HISTORY) {
             coverage.add(&run_and_shrink(generate::request_batch_history(seed), is_verbose)?);
+        }
+        if seed.is_multiple_of(SEEDS_PER_TAIL_HISTORY) {
+            coverage.add(&run_and_shrink(generate::tail_history(seed), is_verbose)?);
         }
         Ok(coverage)
     });

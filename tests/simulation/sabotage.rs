@@ -32,7 +32,7 @@ use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
 use crate::actions::{Action, Broker, ConfigEdit, Degradation, History, Kind, Loss, Setting};
 use crate::checks::Check;
-use crate::{DEFAULT_HISTORIES, generate, producer_expiry, shrink, world};
+use crate::{DEFAULT_HISTORIES, found_events, generate, producer_expiry, shrink, world};
 
 /// A generated history must catch each of these bugs, and must shrink to at most 20 actions.
 #[test]
@@ -403,6 +403,26 @@ fn a_report_without_an_offset_proves_no_delivery() {
         Setting::KafkaBatches,
         producer_expiry::EVICTION,
     );
+}
+
+/// In this test and the next two, Kafka has a key's first event, its second, and a repeat of the
+/// first. Each sabotage overlooks the repeat, and so leaves out the second event.
+#[test]
+fn a_repeat_in_a_tail_raises_the_floor_of_its_key() {
+    let actions = found_events::repeat_after_a_denied_read();
+    assert_caught(Fault::IgnoreFloor, Check::LastRecord, Setting::KafkaTails, &[&actions]);
+}
+
+#[test]
+fn a_tail_counts_only_if_it_was_read_to_its_end() {
+    let actions = found_events::repeat_behind_an_open_transaction();
+    assert_caught(Fault::EndTailEarly, Check::LastRecord, Setting::KafkaTails, &[&actions]);
+}
+
+#[test]
+fn a_late_record_counts_with_its_original_time() {
+    let actions = found_events::late_repeat();
+    assert_caught(Fault::TrustSendTime, Check::LastRecord, Setting::KafkaTails, &[&actions]);
 }
 
 /// Asserts that the concatenated `parts` pass without `fault`, and violate `check` with it.

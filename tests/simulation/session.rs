@@ -7,11 +7,13 @@
 //! The submodules run the actions that are scenarios with their own checks: an outage of all
 //! destinations (`outage`), a catch-up in which no key may starve (`progress`), and a degraded
 //! destination that must not delay the others (`timeliness`). `pause` pauses and resumes sinks,
-//! and `takeover` lets another process take the stream.
+//! `takeover` lets another process take the stream, and `tails` runs the reads of Kafka's
+//! partitions.
 
 mod outage;
 mod pause;
 mod progress;
+mod tails;
 mod takeover;
 mod timeliness;
 
@@ -97,6 +99,9 @@ impl<'a, 'h> Session<'a, 'h> {
         // the core what is already parked.
         let (lease, mut content) = world.store.open(start, &mut world.wal);
         content.takes_receipts = world.has_setting(Setting::Receipts);
+        if world.has_setting(Setting::KafkaTails) && world.wal.table_read.is_none() {
+            content.start.candidate_commits = start..world.wal.end();
+        }
         Self {
             window: pipeline.window().clone(),
             core: Core::new(pipeline, start, Storage::Ready(content), world.now),
@@ -169,6 +174,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.core.step(self.world.now, input, &mut self.effects);
         self.core.check_invariants();
         self.check_pauses()?;
+        self.check_repeats()?;
         self.observe_sinks()?;
         for job in std::mem::take(&mut self.effects.store_jobs) {
             self.submit(job)?;
@@ -243,6 +249,12 @@ impl<'a, 'h> Session<'a, 'h> {
             }
             // The broker unexpectedly forgets the idempotent producer's sequence numbers.
             Action::EvictProducer => self.with_client(Broker::Kafka, Client::evict_producer)?,
+            Action::ReadTail(nth) => self.read_tail(nth),
+            Action::FailReads(fault) => self.change_conditions(|it| it.tail_fault = Some(fault)),
+            Action::AllowReads => self.change_conditions(|it| it.tail_fault = None),
+            Action::ShortenRetention(is_short) => {
+                self.change_conditions(|it| it.has_short_retention = is_short);
+            }
             Action::Updates => self.take_updates()?,
             Action::ResetConnection(broker) => {
                 // The messages in flight are lost, and the relay must send them again.
@@ -284,6 +296,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::OtherWal(bytes) => self.world.wal.write_unrelated(bytes),
             Action::ExpectConfirmed => self.expect_confirmed()?,
             Action::ExpectSteadyCatchUp => self.expect_steady_catch_up()?,
+            Action::ExpectRecords(ids) => self.expect_records(ids)?,
             Action::ExpectStored(count) => {
                 let stored = self.world.store.rows.len();
                 ensure!(Delivery, stored == count, "{stored} rows are stored instead of {count}");
@@ -578,9 +591,12 @@ impl<'a, 'h> Session<'a, 'h> {
         self.observe_sinks()
     }
 
-    /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the
-    /// core the updates.
+    /// Lets the broker answer its reads, and write and acknowledge the messages in flight, oldest
+    /// first. Then gives the core the updates.
     fn run_sink(&mut self, broker: Broker) -> Checked {
+        if broker == Broker::Kafka {
+            self.read_all_tails();
+        }
         self.with_client(broker, |client| {
             let oldest = 0;
             for _ in 0..client.in_flight() {

@@ -28,12 +28,15 @@
 //!
 //! The submodule `batches` adds a detailed model of Kafka's record batches and sequence numbers.
 //! `degraded` adds degraded destinations, and `requests` lets several messages share a request, as
-//! with SQS. `open_requests` notices a request that can overtake an earlier one.
+//! with SQS. `open_requests` notices a request that can overtake an earlier one. `tails` lets
+//! Kafka's client find the events of earlier sessions, and `repeats` notices those that it misses.
 
 mod batches;
 mod degraded;
 mod open_requests;
+mod repeats;
 mod requests;
+mod tails;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,14 +47,17 @@ use pgoutbox::internals::failure::{Failure, FailureClass};
 use pgoutbox::internals::outbox::Role;
 use pgoutbox::internals::routing::RoutedEvent;
 use pgoutbox::internals::sink::{
-    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Recall, SinkClient,
-    SinkUpdate,
+    Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Mailbox, Outcome, Pace, Recall, SessionNews,
+    SinkClient, SinkUpdate,
 };
 
 use self::batches::Producer;
 pub use self::degraded::RESPONSE_TIMEOUT;
 use self::open_requests::OpenRequests;
-use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPIC_COUNT, Topic};
+pub use self::repeats::Repeat;
+pub use self::tails::partition_log;
+use self::tails::{KafkaRecord, TailReader};
+use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPIC_COUNT, TailFault, Topic};
 use crate::coverage::Reached;
 use crate::fixtures::{TOPIC_NAMES, nth_wrapping, payload};
 
@@ -89,6 +95,10 @@ pub struct Conditions {
     pub record_age_minutes: u32,
     /// How each topic misbehaves while its broker is up, or `None` if it does not.
     pub degraded: [Option<Degradation>; TOPIC_COUNT],
+    /// What goes wrong in each read of a Kafka partition's tail, if anything.
+    pub tail_fault: Option<TailFault>,
+    /// Whether Kafka's retention is so short that older events get the send time.
+    pub has_short_retention: bool,
 }
 
 impl Conditions {
@@ -121,6 +131,11 @@ pub struct Message {
     /// later batch can overtake a failed one. The sink cannot foresee the first eviction, so the
     /// checks tolerate that disorder.
     pub follows_eviction: bool,
+    /// What a consumer of Kafka reads. It is `None` unless the client reads tails.
+    pub record: Option<KafkaRecord>,
+    /// Whether an event of the message's key and topic has since been found in another partition,
+    /// to which the key has returned.
+    pub is_in_former_partition: bool,
 }
 
 /// Something that happened in a sink or its broker, and that the simulation's checks need to know.
@@ -128,6 +143,8 @@ pub struct Message {
 pub enum Observation {
     /// The broker has stored the message.
     Written(Message),
+    /// The client has told the core that its partition has this message at this offset.
+    Found(Message, u64),
     RejectedAsPoison(Message),
     /// The relay will never learn whether the event with this ID was written, so it may send it
     /// again.
@@ -185,6 +202,7 @@ pub struct Client {
     /// Kafka's batches and sequence numbers. It stays empty unless
     /// [`Conditions::has_kafka_batches`] is set.
     producer: Producer,
+    tail_reader: Option<TailReader>,
     /// Whether the relay has taken back the messages in flight. No new ones are accepted until
     /// none is left.
     is_withdrawing: bool,
@@ -215,6 +233,7 @@ impl SharedClient {
             is_topic_blocked: [false; TOPIC_COUNT],
             written_partitions: Vec::new(),
             producer: Producer::default(),
+            tail_reader: None,
             is_withdrawing: false,
             must_report_room: false,
         };
@@ -274,24 +293,20 @@ impl SinkClient for SharedClient {
         }
     }
 
+    fn inform(&mut self, news: SessionNews<'_>) {
+        self.0.lock().on_session_news(news);
+    }
+
+    fn find(&mut self, lane: Lane, event: &RoutedEvent, is_candidate: bool) -> Lookup {
+        self.0.lock().find(lane, event, is_candidate)
+    }
+
     /// Returns `false` if the client cannot accept the event now.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        let resend_header = event.headers.iter().find(|(name, _)| *name == "pgoutbox-resent");
-        let message = Message {
-            event: event_id(event),
-            topic: topic_of(event),
-            lane,
-            value: event.value.clone().unwrap_or_default(),
-            timestamp: event.timestamp_micros,
-            broker: self.0.lock().broker,
-            is_resent: resend_header.is_some(),
-            resend_header: resend_header.and_then(|(_, value)| value.cloned()),
-            // A simulated aggregate ID is one decimal digit.
-            key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
-            was_frozen: false,
-            follows_eviction: false,
-        };
-        self.0.lock().enqueue(id, message)
+        let mut client = self.0.lock();
+        let message = client.message_of(lane, event);
+        client.note_send(&message);
+        client.enqueue(id, message)
     }
 
     /// Sends the records that Kafka's pipelining has buffered, as far as it now allows.
@@ -311,6 +326,26 @@ impl SinkClient for SharedClient {
 }
 
 impl Client {
+    fn message_of(&self, lane: Lane, event: &RoutedEvent) -> Message {
+        let resend_header = event.headers.iter().find(|(name, _)| *name == "pgoutbox-resent");
+        Message {
+            event: event_id(event),
+            topic: topic_of(event),
+            lane,
+            value: event.value.clone().unwrap_or_default(),
+            timestamp: event.timestamp_micros,
+            broker: self.broker,
+            is_resent: resend_header.is_some(),
+            resend_header: resend_header.and_then(|(_, value)| value.cloned()),
+            // A simulated aggregate ID is one decimal digit.
+            key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
+            was_frozen: false,
+            follows_eviction: false,
+            record: self.record_of(event),
+            is_in_former_partition: false,
+        }
+    }
+
     /// Hands all messages in flight back to the relay, unless that is already in progress.
     fn withdraw(&mut self) {
         if self.is_withdrawing {

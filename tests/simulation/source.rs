@@ -48,7 +48,7 @@ pub struct Event {
 
 /// A message of the replication stream.
 enum Entry {
-    Begin,
+    Begin(Transaction),
     /// The insert of the event with this ID.
     Event(usize),
     Commit,
@@ -64,6 +64,8 @@ pub struct Wal {
     pub slot: Position,
     /// The IDs of the events of an unfinished table read.
     pub table_read: Option<Range<usize>>,
+    /// Is added to the commit time of each new transaction, which otherwise equals its LSN.
+    pub clock_micros: i64,
     /// How many rows all table reads so far have taken, which is the ordinal of the next such row.
     next_table_read_ordinal: u32,
     /// The LSN after which queries see no commits, or `None` while the synchronous standby is
@@ -110,7 +112,9 @@ impl Wal {
         }
 
         let lsn = self.end + 1;
-        self.entries.push((lsn, Entry::Begin));
+        let mut transaction = transaction(lsn);
+        transaction.commit_time_micros += self.clock_micros;
+        self.entries.push((lsn, Entry::Begin(transaction)));
         for (ordinal, (key, topic, kind)) in (0..).zip(self.uncommitted.drain(..)) {
             let id = self.events.len();
             let place = Place { commit_lsn: Lsn::new(lsn), ordinal };
@@ -119,7 +123,7 @@ impl Wal {
                 topic,
                 kind,
                 place,
-                transaction: transaction(lsn),
+                transaction,
                 row: row(id, key, topic, kind),
             });
             self.entries.push((lsn, Entry::Event(id)));
@@ -256,13 +260,13 @@ impl Stream {
         let mut changes = Vec::new();
         for (lsn, entry) in entries {
             let change = match entry {
-                Entry::Begin => {
+                Entry::Begin(transaction) => {
                     // `Begin` carries the ordinal of the first event that follows. That is not 0 if
                     // a table read has taken the transaction's first events out
                     // of the stream.
                     let next_event = wal.events.get(self.events.end);
                     let ordinal = next_event.map_or(0, |event| event.place.ordinal);
-                    Change::Begin(transaction(*lsn), ordinal, ReadFrom::Stream)
+                    Change::Begin(*transaction, ordinal, ReadFrom::Stream)
                 }
                 Entry::Event(id) => {
                     self.events.end = id + 1;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
+use pgoutbox::internals::sink::kafka::tails::IdHeaders;
 use pgoutbox::internals::sink::{LaneLimit, Sink};
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
@@ -169,6 +170,10 @@ impl<'h> World<'h> {
         let journal = Journal::default();
         let metrics = METRICS.with(Arc::clone);
         let clients = Broker::ALL.map(|broker| SharedClient::new(broker, self.conditions));
+        if self.has_setting(Setting::KafkaTails) {
+            let id_headers = IdHeaders::of_routes(&self.config.routes);
+            clients[Broker::Kafka as usize].0.lock().enable_tails(id_headers, self.now);
+        }
         let random_seed = 0;
         let mut dispatch = Dispatch::new(self.config.max_rate, journal.clone(), random_seed);
         let sink_names = Broker::ALL.map(|broker| self.routing.sink_name(broker));

@@ -83,8 +83,11 @@ impl Session<'_, '_> {
         self.world.superseded_processes += 1;
         let superseded_at = self.world.now.instant;
         let successor_exit = self.world.run_process()?;
+        let elapsed = self.world.now.instant - superseded_at;
         for client in self.clients {
-            client.0.lock().open_requests.wait(self.world.now.instant - superseded_at);
+            let mut client = client.0.lock();
+            client.open_requests.wait(elapsed);
+            client.age_reads(elapsed);
         }
         self.world.superseded_processes -= 1;
         // The empty change gives this process's clients the conditions that have changed meanwhile.

@@ -28,6 +28,7 @@ impl Client {
     pub fn wait(&mut self, duration: Duration) {
         self.time_since_last_accepted += duration;
         self.open_requests.wait(duration);
+        self.age_reads(duration);
         for in_flight in &mut self.in_flight {
             in_flight.age += duration;
         }
