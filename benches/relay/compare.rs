@@ -15,6 +15,7 @@
 //!
 //! `BENCH_ONLY` selects scenarios, as in `compare/steady`. `BENCH_CONTENDERS` selects contenders,
 //! as in `pgoutbox,tuned`, where `tuned` is Debezium with settings for throughput and latency.
+//! The scenarios `compare/takeover` and `compare/exactly-once` have fixed contenders.
 //! `BENCH_ONLY=compare/steady/distant,compare/steady/replicated/distant BENCH_RUNS=5` measures the
 //! latency and the brokers' CPU usage on 6 and 60 partitions that are 2 and 20 ms away, as medians
 //! of five rounds.
@@ -38,8 +39,16 @@ mod stage;
 mod backlog;
 #[path = "compare/steady.rs"]
 mod steady;
+#[path = "compare/killable.rs"]
+mod killable;
+#[path = "compare/reader.rs"]
+mod reader;
 #[path = "compare/crash.rs"]
 mod crash;
+#[path = "compare/takeover.rs"]
+mod takeover;
+#[path = "compare/exactly_once.rs"]
+mod exactly_once;
 #[path = "compare/bulk.rs"]
 mod bulk;
 #[path = "compare/results.rs"]
@@ -58,6 +67,8 @@ pub(crate) async fn run_selected(report: &mut Report) {
     let mut results = Results::default();
     backlog::run_selected(&fixture, report, &mut results).await;
     crash::run_selected(&fixture, report, &mut results).await;
+    takeover::run_selected(&fixture, report, &mut results).await;
+    exactly_once::run_selected(&fixture, report, &mut results).await;
     bulk::run_selected(&fixture, report, &mut results).await;
     // The scenarios with a steady rate run last. Some of them start a cluster of three brokers,
     // which keeps running and would disturb later measurements.

@@ -65,7 +65,14 @@ impl Bench {
         let postgres = PrivatePostgres::start_in_namespace(namespace, server, &settings).await;
         // The parking benchmarks need ACLs to deny writes to a topic. `production_jvm` selects JVM
         // options for throughput.
-        let options = KafkaOptions { acls: true, production_jvm: true, ..KafkaOptions::default() };
+        let options = KafkaOptions {
+            acls: true,
+            production_jvm: true,
+            // By default, a Kafka transaction pauses for 20 ms if the previous one has not ended
+            // yet. That would handicap Debezium's exactly-once mode.
+            properties: vec![("add.partitions.to.txn.retry.backoff.ms", "1".to_owned())],
+            ..KafkaOptions::default()
+        };
         let kafka = PrivateKafka::start(&options).await;
         let database = Database::create_on(&postgres.cluster(), "bench").await;
         let version = database.sql().value("SELECT version()").await.unwrap();

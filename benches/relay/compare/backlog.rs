@@ -79,7 +79,8 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
             for contender in Contender::selected()
                 .filter(|it| matches!(it, Contender::Pgoutbox | Contender::Debezium(_)))
             {
-                scenario.warm_up(fixture, &workload, contender).await;
+                warm_up(contender, async || scenario.run(fixture, &workload, contender).await)
+                    .await;
             }
         }
 
@@ -90,6 +91,21 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
                 results.add((scenario.name, scenario.title), contender, measurements);
             }
         }
+    }
+}
+
+/// Repeats `run` until two consecutive runs are stable, so that the JVMs of Kafka and Kafka Connect
+/// are warm. The first measurement of a run must be its rate.
+pub(super) async fn warm_up(contender: Contender, run: impl AsyncFn() -> Measurements) {
+    let mut best = 0.0_f64;
+    let mut stable_runs = 0;
+    while stable_runs < 2 {
+        let measurements = run().await;
+        let (_name, _title, rate) = measurements[0];
+        let rate = rate.unwrap();
+        println!("# warm-up {}: rate {rate:.1}", contender.name());
+        stable_runs = if rate < best * MAX_STABLE_SPEEDUP { stable_runs + 1 } else { 0 };
+        best = best.max(rate);
     }
 }
 
@@ -105,21 +121,6 @@ impl Scenario {
             // `link` is set if a proxy delays the broker. A scenario with that delay is skipped for
             // a contender that does not use the broker.
             _ => contender.sends_to_kafka() || self.broker.link.is_none(),
-        }
-    }
-
-    /// Repeats the scenario until two consecutive runs are stable, so that the JVMs of Kafka and
-    /// Kafka Connect are warm.
-    async fn warm_up(&self, fixture: &Fixture, workload: &Workload, contender: Contender) {
-        let mut best = 0.0_f64;
-        let mut stable_runs = 0;
-        while stable_runs < 2 {
-            let measurements = self.run(fixture, workload, contender).await;
-            let (_name, _title, rate) = measurements[0];
-            let rate = rate.unwrap();
-            println!("# warm-up {}: rate {rate:.1}", contender.name());
-            stable_runs = if rate < best * MAX_STABLE_SPEEDUP { stable_runs + 1 } else { 0 };
-            best = best.max(rate);
         }
     }
 
@@ -207,7 +208,7 @@ impl Scenario {
         // earlier runs must be excluded. Every other contender starts a new process.
         let earlier_cpu_seconds = match contender {
             Contender::Debezium(tuning) => {
-                usage::reset_peak_memory_and_read_cpu(fixture.worker(tuning).pid())
+                usage::reset_peak_memory_and_read_cpu(fixture.worker(tuning).await.pid())
             }
             _ => 0.0,
         };

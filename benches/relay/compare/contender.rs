@@ -18,9 +18,12 @@ pub(super) enum Contender {
     SmallWindow,
     /// pgoutbox with `large_transactions: stream`.
     StreamsLargeTransactions,
+    /// pgoutbox with `prevent_duplicates: false`.
+    AllowsDuplicates,
     /// The older pgoutbox executable that the variable `BENCH_OLD` names.
     OldBuild,
-    /// Debezium, with either its default settings or settings for throughput and latency.
+    /// Debezium, with its default settings, with settings for throughput and latency, or in its
+    /// exactly-once mode.
     Debezium(Tuning),
     /// A typical handwritten loop that selects, sends and marks rows.
     PollingLoop,
@@ -33,8 +36,9 @@ pub(super) enum Contender {
     BareProducers(usize),
 }
 
-/// Every contender, with its name for `BENCH_CONTENDERS` and its title in tables and charts.
-const ALL: [(Contender, &str, &str); 12] = [
+/// The contenders of the general scenarios, with their names for `BENCH_CONTENDERS` and their
+/// titles in tables and charts.
+const SELECTABLE: [(Contender, &str, &str); 12] = [
     (Contender::Pgoutbox, "pgoutbox", "pgoutbox"),
     (Contender::OneProducer, "single", "pgoutbox, `max_producers: 1`"),
     (Contender::SmallWindow, "small", "pgoutbox, small window"),
@@ -47,6 +51,12 @@ const ALL: [(Contender, &str, &str); 12] = [
     (Contender::BareProducers(8), "producers", "librdkafka, 8 producers, no database"),
     (Contender::NoBroker, "null", "pgoutbox, no broker"),
     (Contender::Recvlogical, "pg_recvlogical", "`pg_recvlogical`"),
+];
+
+/// The names and titles of the contenders that take part only in a scenario of their own.
+const SPECIAL: [(Contender, &str, &str); 2] = [
+    (Contender::AllowsDuplicates, "repeating", "pgoutbox, `prevent_duplicates: false`"),
+    (Contender::Debezium(Tuning::ExactlyOnce), "exactly-once", "Debezium, tuned, exactly-once"),
 ];
 
 /// A contender that has been started.
@@ -63,7 +73,7 @@ impl Contender {
     /// needs `BENCH_OLD`.
     pub(super) fn selected() -> impl Iterator<Item = Self> {
         let names = std::env::var("BENCH_CONTENDERS").ok();
-        let chosen = ALL.into_iter().filter(move |(contender, name, _)| {
+        let chosen = SELECTABLE.into_iter().filter(move |(contender, name, _)| {
             let is_named =
                 names.as_ref().is_none_or(|list| list.split(',').any(|listed| listed == *name));
             is_named && (*contender != Self::OldBuild || old_build().is_some())
@@ -106,7 +116,9 @@ impl Contender {
     }
 
     fn name_and_title(self) -> (&'static str, &'static str) {
-        ALL.iter().find(|(it, ..)| *it == self).map(|(_, name, title)| (*name, *title)).unwrap()
+        let mut all = SELECTABLE.into_iter().chain(SPECIAL);
+        let (_, name, title) = all.find(|(it, ..)| *it == self).unwrap();
+        (name, title)
     }
 
     /// Returns a substring of the command lines of the PostgreSQL processes that serve this
@@ -131,6 +143,7 @@ impl Contender {
                 | Self::OneProducer
                 | Self::SmallWindow
                 | Self::StreamsLargeTransactions
+                | Self::AllowsDuplicates
                 | Self::OldBuild
                 | Self::NoBroker
         ) {
@@ -145,7 +158,7 @@ impl Contender {
     pub(super) async fn start<'a>(self, fixture: &'a Fixture, job: &Job) -> Running<'a> {
         match self {
             Self::Debezium(tuning) => {
-                let worker = fixture.worker(tuning);
+                let worker = fixture.worker(tuning).await;
                 worker.create_connector(&tuning.connector_config(&fixture.bench, job)).await;
                 // The connector is named after the job's slot.
                 Running::Connector(worker, job.slot.clone())
@@ -182,6 +195,8 @@ impl Contender {
             settings = settings.with("source.postgres.window", window);
         } else if self == Self::StreamsLargeTransactions {
             settings = settings.with("source.postgres.large_transactions", "stream");
+        } else if self == Self::AllowsDuplicates {
+            settings = settings.with("sinks.events.kafka.prevent_duplicates", false);
         } else if self == Self::OldBuild {
             settings.program = old_build().unwrap();
         }

@@ -1,15 +1,11 @@
 //! Measures the time from a process's start to its first delivery, and the duplicates after `kill
 //! -9`, for each contender.
 
-use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::{Message, Offset, TopicPartitionList};
-
 use super::contender::{Contender, Running};
-use super::debezium::Debezium;
+use super::killable::Killable;
+use super::reader::{Isolation, count_duplicates};
 use super::results::{Measurements, Results};
 use super::stage::{Fixture, Job, LOCAL_KAFKA};
 use super::steady::create_live_job;
@@ -20,13 +16,6 @@ use crate::steady::run_inserts_at_rate;
 /// How long events are written in the scenario with one crash. The kill comes just before the end.
 const LOAD_SECONDS: u64 = 7;
 const KILL_AFTER: Duration = Duration::from_millis(6500);
-
-/// A contender in a process that can be killed. Debezium gets its own Kafka Connect worker instead
-/// of the shared one.
-enum Process<'a> {
-    Worker(Box<Debezium>),
-    Other(Running<'a>),
-}
 
 pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &mut Results) {
     if report.selects("compare/crash") {
@@ -65,7 +54,7 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
 /// Returns the SQL that inserts `rows` events with random keys. Each payload contains the event's
 /// ID, so that [`count_duplicates`] can tell events apart. The polling loop sends no ID header, and
 /// two events can share their key and timestamp.
-fn insert_sql(table: &str, rows: u64) -> String {
+pub(super) fn insert_sql(table: &str, rows: u64) -> String {
     format!(
         "INSERT INTO {table} SELECT id, 'bench', (random() * 10000)::int::text, 'Happened', {PAYLOAD_SQL} || jsonb_build_object('id', id)
          FROM (SELECT gen_random_uuid() AS id, n FROM generate_series(1, {rows}) AS n) AS events"
@@ -107,7 +96,7 @@ async fn crash_loop(fixture: &Fixture, contender: Contender, job: &Job) -> Measu
     let (written, ()) = tokio::join!(load, kills);
 
     let running = contender.start(fixture, job).await;
-    let duplicates = tokio::task::block_in_place(|| count_duplicates(fixture, job, written));
+    let duplicates = count_duplicates(job, Isolation::ReadUncommitted, written);
     running.stop().await;
     vec![("duplicates", "Duplicates of 54,000 events", Some(duplicates as f64))]
 }
@@ -122,25 +111,12 @@ async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job
     bench.database.sql().run(&insert_first_event).await;
 
     let started_at = Instant::now();
-    let start = async {
-        match contender {
-            Contender::Debezium(tuning) => {
-                let connector = tuning.connector_config(bench, job);
-                Process::Worker(tuning.start_worker(bench, &[&connector]).await.into())
-            }
-            _ => Process::Other(contender.start(fixture, job).await),
-        }
-    };
+    let start = Killable::start(fixture, contender, job);
     let (mut process, first_delivery_at) = tokio::join!(start, fixture.wait_for_records(job, 1));
 
     let kill = async {
         tokio::time::sleep(KILL_AFTER).await;
-        match &mut process {
-            Process::Worker(worker) => worker.kill(),
-            Process::Other(Running::Relay(relay)) => relay.kill(),
-            Process::Other(Running::Child(client)) => client.kill(),
-            Process::Other(Running::Connector(..)) => unreachable!("a shared worker"),
-        }
+        process.kill();
     };
     let events_per_second = 1000;
     let rows_per_transaction = 1;
@@ -153,15 +129,10 @@ async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job
     );
     let (written, ()) = tokio::join!(load, kill);
 
-    match &mut process {
-        Process::Worker(worker) => worker.restart().await,
-        Process::Other(running) => *running = contender.start(fixture, job).await,
-    }
+    process.restart(fixture, contender, job).await;
     // The topic also has the event that timed the start.
-    let duplicates = tokio::task::block_in_place(|| count_duplicates(fixture, job, written + 1));
-    if let Process::Other(running) = process {
-        running.stop().await;
-    }
+    let duplicates = count_duplicates(job, Isolation::ReadUncommitted, written + 1);
+    process.stop().await;
     vec![
         (
             "first",
@@ -171,30 +142,4 @@ async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job
         // Only the events before the kill can be duplicated: 6.5 s at 1,000 events/s.
         ("duplicates", "Duplicates of 6,500 events", Some(duplicates as f64)),
     ]
-}
-
-/// Reads the job's topic until it has seen `events` distinct payloads, and returns the number of
-/// surplus records. Panics if an event is lost.
-fn count_duplicates(fixture: &Fixture, job: &Job, events: u64) -> u64 {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", fixture.bench.kafka.brokers()).set("group.id", "compare");
-    let consumer: BaseConsumer = config.set("enable.auto.commit", "false").create().unwrap();
-    let mut partitions = TopicPartitionList::new();
-    for partition in 0..job.partitions {
-        partitions.add_partition_offset(&job.topic(), partition, Offset::Beginning).unwrap();
-    }
-    consumer.assign(&partitions).unwrap();
-
-    let mut seen = HashSet::new();
-    while (seen.len() as u64) < events {
-        let Some(record) = consumer.poll(Duration::from_secs(120)) else {
-            panic!(
-                "{} of {events} events arrived, in {} records",
-                seen.len(),
-                fixture.record_count(job)
-            );
-        };
-        seen.insert(record.unwrap().payload().unwrap().to_vec());
-    }
-    fixture.record_count(job) - events
 }

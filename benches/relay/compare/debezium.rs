@@ -11,25 +11,27 @@ pub(super) use crate::support::KafkaConnect as Debezium;
 pub(super) enum Tuning {
     Default,
     Tuned,
+    /// Tuned in the same way, but each batch is a Kafka transaction that includes its offset.
+    ExactlyOnce,
 }
+
+const TUNED_JVM_OPTIONS: &[&str] = &["-Xmx2g", "-XX:+UseParallelGC"];
 
 impl Tuning {
     /// Starts a Kafka Connect worker with these connectors. The default JVM options are those of
     /// `connect-standalone.sh`.
     pub(super) async fn start_worker(self, bench: &Bench, connectors: &[&Value]) -> Debezium {
+        let brokers = bench.kafka.brokers();
         let (jvm_options, offset_flush_interval_ms): (&[&str], _) = match self {
             Self::Default => {
                 (&["-Xms256m", "-Xmx2g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"], 60_000)
             }
-            Self::Tuned => (&["-Xmx2g", "-XX:+UseParallelGC"], 5000),
+            Self::Tuned => (TUNED_JVM_OPTIONS, 5000),
+            Self::ExactlyOnce => {
+                return Debezium::start_exactly_once(&brokers, connectors, TUNED_JVM_OPTIONS).await;
+            }
         };
-        Debezium::start_with(
-            &bench.kafka.brokers(),
-            connectors,
-            jvm_options,
-            offset_flush_interval_ms,
-        )
-        .await
+        Debezium::start_with(&brokers, connectors, jvm_options, offset_flush_interval_ms).await
     }
 
     /// Returns the configuration of a connector that is named after the job's slot, and sends the
@@ -65,7 +67,7 @@ impl Tuning {
             "transforms.outbox.table.fields.additional.placement": "event_type:header:eventType",
             "producer.override.bootstrap.servers": job.brokers,
         });
-        if self == Self::Tuned {
+        if self != Self::Default {
             connector["max.batch.size"] = json!("16384");
             connector["max.queue.size"] = json!("65536");
             connector["poll.interval.ms"] = json!("10");
@@ -74,6 +76,13 @@ impl Tuning {
             // the run.
             connector["producer.override.linger.ms"] =
                 json!(if job.is_backlog { "10" } else { "1" });
+        }
+        if self == Self::ExactlyOnce {
+            connector["exactly.once.support"] = json!("required");
+            connector["transaction.boundary"] = json!("poll");
+            // A transaction's first request is retried until the previous transaction has ended.
+            // The default pause of 100 ms would count as latency.
+            connector["producer.override.retry.backoff.ms"] = json!("1");
         }
         connector
     }

@@ -139,7 +139,7 @@ impl Row {
         let Some(median) = self.median(name) else { return String::new() };
         let minimum = self.values(name).into_iter().reduce(f64::min).unwrap();
         let maximum = self.values(name).into_iter().reduce(f64::max).unwrap();
-        let is_count = name == "duplicates";
+        let is_count = name.starts_with("duplicates");
         let digits = if median < DECIMAL_PLACE_THRESHOLD && !is_count { 1 } else { 0 };
         format!("{median:.digits$} ({minimum:.digits$}–{maximum:.digits$})")
     }

@@ -11,7 +11,6 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
 use tokio::sync::{OnceCell, watch};
 
-use super::contender::Contender;
 use super::debezium::{Debezium, Tuning};
 use super::link::{self, Link};
 use crate::child::ChildProcess;
@@ -38,8 +37,9 @@ pub(super) struct Fixture {
     /// This process's address on the network that leads to PostgreSQL.
     own_host: IpAddr,
     database: SocketAddr,
-    /// A Kafka Connect worker for each selected configuration of Debezium.
-    workers: Vec<(Tuning, Debezium)>,
+    /// A Kafka Connect worker for each configuration of Debezium. The first run that needs one
+    /// starts it.
+    workers: [(Tuning, OnceCell<Debezium>); 3],
     /// The proxy in front of the single broker.
     proxies: Proxies,
     /// The Kafka cluster with three brokers, and its proxies. The first scenario that needs it
@@ -146,21 +146,18 @@ impl Fixture {
 
         let proxies = Proxies::start(&bench.kafka).await;
 
-        let mut workers = Vec::new();
-        for contender in Contender::selected() {
-            if let Contender::Debezium(tuning) = contender {
-                let connectors = [];
-                workers.push((tuning, tuning.start_worker(&bench, &connectors).await));
-            }
-        }
+        let workers = [Tuning::Default, Tuning::Tuned, Tuning::ExactlyOnce]
+            .map(|tuning| (tuning, OnceCell::new()));
 
         let replicas = 1;
         warm_up(&bench.kafka, replicas).await;
         Self { bench, network, own_host, database, workers, proxies, cluster: OnceCell::new() }
     }
 
-    pub(super) fn worker(&self, tuning: Tuning) -> &Debezium {
-        self.workers.iter().find(|(it, _)| *it == tuning).map(|(_, worker)| worker).unwrap()
+    pub(super) async fn worker(&self, tuning: Tuning) -> &Debezium {
+        let (_, worker) = self.workers.iter().find(|(it, _)| *it == tuning).unwrap();
+        let connectors = &[];
+        worker.get_or_init(|| tuning.start_worker(&self.bench, connectors)).await
     }
 
     /// Creates an outbox table for the contender that polls for rows whose `processed_at` is NULL.
@@ -251,7 +248,7 @@ impl Fixture {
     }
 
     /// Returns the number of records in the job's topics, or 0 if the single request for their end
-    /// offsets fails.
+    /// offsets fails. The markers of Kafka transactions count as records too.
     pub(super) fn record_count(&self, job: &Job) -> u64 {
         let mut ends = TopicPartitionList::new();
         for topic in &job.topic_names {

@@ -1,4 +1,4 @@
-//! Runs a standalone Kafka Connect worker with Debezium. `make parity` compares the relay's
+//! Runs a Kafka Connect worker with Debezium. `make parity` compares the relay's
 //! messages with Debezium's, and `make compare` compares their performance.
 
 use std::fs;
@@ -7,9 +7,10 @@ use std::path::Path;
 use pgoutbox::internals::lsn::Lsn;
 use serde_json::Value;
 use tempfile::TempDir;
+use uuid::Uuid;
 
 use super::services::{debezium_libraries, java, kafka_log_settings};
-use super::wait_while_progressing;
+use super::{wait_until, wait_while_progressing};
 use crate::common::http;
 use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
@@ -24,8 +25,8 @@ pub(crate) struct KafkaConnect {
 }
 
 impl KafkaConnect {
-    /// Starts a worker. Each of `connectors` is the configuration of one connector, including its
-    /// `name`.
+    /// Starts a standalone worker. Each of `connectors` is the configuration of one connector,
+    /// including its `name`.
     pub(crate) async fn start(brokers: &str, connectors: &[&Value]) -> Self {
         let jvm_options = ["-Xmx2g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
         let offset_flush_interval_ms = 500;
@@ -41,6 +42,23 @@ impl KafkaConnect {
         offset_flush_interval_ms: u32,
     ) -> Self {
         let dir = server_directory();
+        let properties = format!(
+            "offset.storage.file.filename={}\noffset.flush.interval.ms={offset_flush_interval_ms}\n",
+            dir.path().join("offsets").display()
+        );
+        Self::start_class("ConnectStandalone", dir, brokers, &properties, connectors, jvm_options)
+            .await
+    }
+
+    /// Starts the main `class` of one of Kafka Connect's modes, with that mode's `properties`.
+    async fn start_class(
+        class: &str,
+        dir: TempDir,
+        brokers: &str,
+        properties: &str,
+        connectors: &[&Value],
+        jvm_options: &[&str],
+    ) -> Self {
         let port = free_port();
         // This writes a file into the worker's directory, and returns its path.
         let write = |name: &str, text: String| {
@@ -50,13 +68,10 @@ impl KafkaConnect {
             file.display().to_string()
         };
 
-        let offsets = dir.path().join("offsets");
         let worker_properties = format!(
             "bootstrap.servers={brokers}\nplugin.discovery=service_load\nlisteners=http://127.0.0.1:{port}\n\
-             offset.storage.file.filename={}\noffset.flush.interval.ms={offset_flush_interval_ms}\n\
              key.converter=org.apache.kafka.connect.storage.StringConverter\n\
-             value.converter=org.apache.kafka.connect.storage.StringConverter\n",
-            offsets.display()
+             value.converter=org.apache.kafka.connect.storage.StringConverter\n{properties}"
         );
 
         let mut arguments: Vec<String> = jvm_options.iter().map(|it| (*it).to_owned()).collect();
@@ -64,7 +79,7 @@ impl KafkaConnect {
             format!("-Dlog4j2.configurationFile={}", kafka_log_settings()),
             "-cp".to_owned(),
             format!("{}/*", debezium_libraries()),
-            "org.apache.kafka.connect.cli.ConnectStandalone".to_owned(),
+            format!("org.apache.kafka.connect.cli.{class}"),
             write("worker.properties", worker_properties),
         ]);
         for (index, connector) in connectors.iter().enumerate() {
@@ -107,33 +122,81 @@ impl KafkaConnect {
 
 #[allow(dead_code, reason = "only `make compare` uses these")]
 impl KafkaConnect {
+    /// Starts a worker with `exactly.once.source.support`. That needs the distributed mode, so the
+    /// worker is the only member of a new group, and keeps its state in topics.
+    pub(crate) async fn start_exactly_once(
+        brokers: &str,
+        connectors: &[&Value],
+        jvm_options: &[&str],
+    ) -> Self {
+        let group = format!("connect-{}", Uuid::new_v4().simple());
+        let mut properties = format!("group.id={group}\nexactly.once.source.support=enabled\n");
+        for state in ["config", "offset", "status"] {
+            properties += &format!(
+                "{state}.storage.topic={group}-{state}\n{state}.storage.replication.factor=1\n"
+            );
+        }
+        properties += "offset.storage.partitions=1\nstatus.storage.partitions=1\n";
+        // A restarted worker resumes once the killed one's session has expired, and the rebalance
+        // delay has passed, which is 5 minutes by default. A broker accepts no shorter session.
+        properties += "session.timeout.ms=6000\nheartbeat.interval.ms=2000\n";
+        properties += "scheduled.rebalance.max.delay.ms=0\n";
+
+        // This mode accepts connectors only through the REST API.
+        let connector_files = [];
+        let worker = Self::start_class(
+            "ConnectDistributed",
+            server_directory(),
+            brokers,
+            &properties,
+            &connector_files,
+            jvm_options,
+        )
+        .await;
+        wait_until("the worker to join its group", async || {
+            http::get(worker.port, "/health").await.filter(|(code, _)| *code == 200)
+        })
+        .await;
+        for connector in connectors {
+            worker.create_connector(connector).await;
+        }
+        worker
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.process.pid()
     }
 
     pub(crate) async fn create_connector(&self, connector: &Value) {
         let body = serde_json::json!({"name": connector["name"], "config": connector});
-        let answer = http::exchange(self.port, "POST", "/connectors", &body.to_string()).await;
+        let answer = self.request("POST", "/connectors", &body.to_string()).await;
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 201), "{answer:?}");
     }
 
     pub(crate) async fn delete_connector(&self, connector: &str) {
-        let answer = http::exchange(
-            self.port,
-            "DELETE",
-            &format!("/connectors/{connector}"),
-            /* body */ "",
-        )
-        .await;
+        let path = format!("/connectors/{connector}");
+        let answer = self.request("DELETE", &path, /* body */ "").await;
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 204), "{answer:?}");
+    }
+
+    /// Sends a request to the REST API, and repeats it while the answer is 409, with which a
+    /// distributed worker says that it is rebalancing.
+    async fn request(&self, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
+        wait_while_progressing("the end of a rebalance", async || {
+            match http::exchange(self.port, method, path, body).await {
+                Some((409, reason)) => Err(reason),
+                answer => Ok(answer),
+            }
+        })
+        .await
     }
 
     pub(crate) fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// Restarts a killed worker with its stored offsets, and with only the connectors that it was
-    /// first started with.
+    /// Restarts a killed worker with its stored offsets. A standalone one has only the connectors
+    /// that it was first started with.
     pub(crate) async fn restart(&mut self) {
         self.process = launch(&self.arguments, self.dir.path(), self.port).await;
     }
