@@ -86,6 +86,7 @@ pub mod internals {
     pub mod postgres {
         pub use crate::postgres::client::{Connector, Settings, SqlSession, connect};
         pub use crate::postgres::replication::quote;
+        pub use crate::postgres::store::lease;
         pub use crate::postgres::store::session::worker as store;
         pub use crate::postgres::table::{scan, sql};
     }

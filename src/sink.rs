@@ -304,9 +304,9 @@ pub enum Recall {
     /// deliveries. The sink *withdraws* them from its client, and accepts nothing until the broker
     /// answers again. The broker can still store what was transmitted before.
     Outage,
-    /// Another instance may send newer events of the same keys from now on. The sink *aborts* its
-    /// deliveries: it closes the connections that still carry any, without waiting for the broker.
-    /// A sink that has nothing left to transmit keeps its connections.
+    /// Another instance, or another lane, may carry newer events of the same keys from now on. The
+    /// sink *aborts* its deliveries: it closes the connections that still carry any, without
+    /// waiting for the broker. A sink that has nothing left to transmit keeps its connections.
     LostStream,
 }
 

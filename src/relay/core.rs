@@ -570,7 +570,7 @@ impl<'a> Core<'a> {
         for dispatcher in pipeline.dispatch.sinks_mut() {
             // The grace period after a lost source is of no use to a sink that is down.
             if is_over || (!shutdown.is_connected() && dispatcher.is_down()) {
-                dispatcher.recall_for_lost_stream();
+                dispatcher.abort_deliveries();
             }
         }
     }

@@ -367,6 +367,15 @@ impl SinkClient for KafkaSink {
                 let own = records.iter().filter(|record| record.sink == self.shared.name);
                 *self.shared.receipted_records.lock() = own.cloned().collect();
             }
+            // The closed topics are looked up without delay, and the broker judges the events that
+            // exceed a topic's cached limits, because an operator may have raised those.
+            SessionNews::RetryRequested => {
+                let now = Instant::now();
+                for topic in &self.topics.list {
+                    topic.lock().on_retry_request(now);
+                }
+                self.driver.unpark();
+            }
             SessionNews::UnconfirmedAge(age) => *self.shared.unconfirmed_age.lock() = age,
         }
     }
@@ -397,6 +406,8 @@ impl SinkClient for KafkaSink {
     /// Gives one event to a producer, which copies it. An event that the broker would certainly
     /// reject is rejected locally, even if earlier events of its lane are still in flight.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
+        // The lock keeps the mailbox from closing before a producer has the event.
+        let mut active = self.active.lock();
         // Not even a rejection may be reported ahead of what the relay has yet to take.
         if !self.shared.mailbox.admit() {
             return false;
@@ -416,7 +427,6 @@ impl SinkClient for KafkaSink {
             return true;
         }
 
-        let mut active = self.active.lock();
         // There are no producers while they are being replaced.
         let ActivePool { pool, producers: Some(producers) } = &mut *active else { return false };
         // If the partition has closed or a delivery has failed, a `SinkUpdate::Reset` will make the
@@ -426,9 +436,7 @@ impl SinkClient for KafkaSink {
             return false;
         }
 
-        // The pool asks the mailbox again, because it may have closed before the lock was taken.
-        let Some(producer_index) = pool.admit(lane, leader) else { return false };
-
+        let producer_index = pool.producer_for(lane, leader);
         let record =
             RecordToSend { id, lane, topic: &topic.name, producer_index, event, time, size };
         match producers.submit(&record, now_ms) {
@@ -449,7 +457,6 @@ impl SinkClient for KafkaSink {
             }
             // The event exceeds librdkafka's own size limit, so it was not queued.
             Err(Code::MessageSizeTooLarge) => {
-                drop(active);
                 self.reject(id, error::too_large_for_client(size));
                 true
             }
@@ -475,16 +482,6 @@ impl SinkClient for KafkaSink {
         if self.active.lock().producers.as_ref().is_some_and(|it| it.can_release()) {
             self.driver.unpark();
         }
-    }
-
-    /// Looks up the closed topics without delay. It also lets the broker judge events that exceed a
-    /// topic's cached size or timestamp limit, because an operator may have raised that limit.
-    fn cancel_backoff(&mut self) {
-        let now = Instant::now();
-        for topic in &self.topics.list {
-            topic.lock().on_retry_request(now);
-        }
-        self.driver.unpark();
     }
 
     fn recall(&mut self, reason: Recall) {

@@ -251,6 +251,12 @@ fn the_tracker_has_no_clock_no_shared_memory_and_no_sql() {
 }
 
 #[test]
+fn the_rules_for_kafka_tails_have_no_clock_and_no_lock() {
+    enforce("sink/kafka/tails", nondeterminism, &["Instant::now()", "use std::thread;"]);
+    enforce("sink/kafka/tails", shared_memory, &["parking_lot::Mutex"]);
+}
+
+#[test]
 fn the_kafka_monitor_has_no_clock_and_no_lock() {
     enforce("sink/kafka/monitor", nondeterminism, &["Instant::now()", "use std::thread;"]);
     enforce("sink/kafka/monitor", shared_memory, &["parking_lot::Mutex"]);

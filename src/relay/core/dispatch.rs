@@ -162,7 +162,7 @@ impl Dispatch {
         for dispatcher in self.sinks_mut() {
             // An event that still waits in its former lane would arrive after its key's later ones.
             if dispatcher.sink.has_new_lanes() {
-                dispatcher.recall_for_lost_stream();
+                dispatcher.abort_deliveries();
                 dispatcher.sink.adopt_new_lanes();
             }
         }
@@ -204,13 +204,13 @@ impl Dispatch {
     }
 
     /// Makes every sink's client give up its events, because another instance may take the stream.
-    pub fn recall_for_lost_stream(&mut self) {
-        self.sinks_mut().for_each(SinkDispatcher::recall_for_lost_stream);
+    pub fn abort_deliveries(&mut self) {
+        self.sinks_mut().for_each(SinkDispatcher::abort_deliveries);
     }
 
-    /// Returns the name of a sink whose client may still transmit recalled events, if there is one.
-    pub fn recalling_sink(&self) -> Option<&str> {
-        self.sinks().find(|sink| sink.is_recalling()).map(|sink| sink.name.as_str())
+    /// Returns the name and the mailbox of each sink.
+    pub fn mailboxes(&self) -> Vec<(&str, &Mailbox)> {
+        self.sinks().map(|sink| (sink.name.as_str(), &sink.mailbox)).collect()
     }
 
     pub(super) fn sinks(&self) -> slice::Iter<'_, SinkDispatcher> {

@@ -31,7 +31,7 @@ pub(super) const MAX_PARTITIONS_PER_REQUEST: usize = 500;
 pub(super) type Reader = BaseConsumer<QuietContext>;
 
 #[derive(Debug)]
-pub(super) enum Lookup {
+pub(super) enum TopicLookup {
     /// The topic exists, with one entry for each partition.
     Exists(Vec<Replicas>),
     /// The topic is being created.
@@ -72,7 +72,7 @@ impl Replicas {
     }
 }
 
-impl Lookup {
+impl TopicLookup {
     pub(super) fn of(topic: &MetadataTopic) -> Self {
         let replicas = |found: &MetadataPartition| Replicas {
             partition: found.id(),
@@ -99,18 +99,18 @@ impl Lookup {
 pub(super) fn look_up_topic(
     client: &NativeClient<impl ClientContext>,
     topic: &str,
-) -> Result<Lookup, Code> {
+) -> Result<TopicLookup, Code> {
     let metadata =
         client.fetch_metadata(Some(topic), ADMIN_TIMEOUT).map_err(|error| error::code(&error))?;
     let found = metadata.topics().iter().find(|found| found.name() == topic);
-    Ok(found.map_or(Lookup::Pending, Lookup::of))
+    Ok(found.map_or(TopicLookup::Pending, TopicLookup::of))
 }
 
 /// Returns the metadata of topics by name. It is incomplete if a request gets no answer.
 pub(super) fn look_up_topics<'a>(
     client: &NativeClient<impl ClientContext>,
     names: impl IntoIterator<Item = &'a str>,
-) -> HashMap<String, Lookup> {
+) -> HashMap<String, TopicLookup> {
     let names = BTreeSet::from_iter(names);
     if names.len() <= MAX_SEPARATE_LOOKUPS {
         let look_up = |name: &str| Some((name.to_owned(), look_up_topic(client, name).ok()?));
@@ -119,7 +119,7 @@ pub(super) fn look_up_topics<'a>(
     let all_topics = None;
     let metadata = client.fetch_metadata(all_topics, ADMIN_TIMEOUT);
     let topics = metadata.iter().flat_map(Metadata::topics);
-    topics.map(|topic| (topic.name().to_owned(), Lookup::of(topic))).collect()
+    topics.map(|topic| (topic.name().to_owned(), TopicLookup::of(topic))).collect()
 }
 
 /// An admin client with its own connections, which close when it is dropped. Its methods block, so

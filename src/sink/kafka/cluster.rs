@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
-use super::admin::{Admin, ClusterDefaults, Lookup, QuietContext, Reader, look_up_topic};
+use super::admin::{Admin, ClusterDefaults, QuietContext, Reader, TopicLookup, look_up_topic};
 use super::fetch::{self, FetchStart, Fetched, Fetcher};
 use super::settings::TopicSettings;
 use super::token::{self, Token};
@@ -232,7 +232,7 @@ fn describe_topics(
     for name in topics {
         let found = metadata.topics().iter().find(|found| found.name() == name);
         let lookup = match found {
-            Some(topic) => Lookup::of(topic),
+            Some(topic) => TopicLookup::of(topic),
             // The list of all topics omits the forbidden ones, which only a lookup by name
             // distinguishes from missing ones.
             None => {
@@ -240,7 +240,7 @@ fn describe_topics(
             }
         };
         match lookup {
-            Lookup::Exists(partitions) => {
+            TopicLookup::Exists(partitions) => {
                 cluster.leaders.extend(partitions.iter().map(|replicas| replicas.leader));
                 let fewest_replicas = partitions.iter().map(|replicas| replicas.count).min();
                 let in_sync =
@@ -253,7 +253,7 @@ fn describe_topics(
                     settings: TopicSettings::new(),
                 });
             }
-            Lookup::Refused(Code::TopicAuthorizationFailed) => cluster.forbidden.push(name),
+            TopicLookup::Refused(Code::TopicAuthorizationFailed) => cluster.forbidden.push(name),
             _ => cluster.missing.push(name),
         }
     }

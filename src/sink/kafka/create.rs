@@ -8,7 +8,7 @@
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::admin::{ADMIN_TIMEOUT, Admin, Lookup, look_up_topic};
+use super::admin::{ADMIN_TIMEOUT, Admin, TopicLookup, look_up_topic};
 use super::error::{self, ErrorContext};
 use super::safe_settings;
 use super::settings::TopicSettings;
@@ -21,11 +21,16 @@ const DEFAULT_PARTITIONS: i32 = -1;
 
 impl Shared {
     /// Creates `topic` if the lookup result `found` says that it is missing. Any other result is
-    /// returned unchanged. A successful request returns `Lookup::Pending`, which tells the caller
-    /// to look the topic up again.
-    pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
+    /// returned unchanged. A successful request returns `TopicLookup::Pending`, which tells the
+    /// caller to look the topic up again.
+    pub(super) fn create_missing(
+        &self,
+        admin: &Admin,
+        topic: &str,
+        found: TopicLookup,
+    ) -> TopicLookup {
         match (&self.create_topics, found) {
-            (Some(options), Lookup::Refused(code)) if error::is_missing(code) => {
+            (Some(options), TopicLookup::Refused(code)) if error::is_missing(code) => {
                 let validate_only = false;
                 match admin.create(self, topic, options, validate_only) {
                     Ok(is_new) => {
@@ -36,12 +41,12 @@ impl Shared {
                             // deleted with its records. `on_created` notes the loss.
                             known.lock().on_created();
                         }
-                        Lookup::Pending
+                        TopicLookup::Pending
                     }
-                    Err(failure) => Lookup::CreationFailed(failure),
+                    Err(failure) => TopicLookup::CreationFailed(failure),
                 }
             }
-            (None, Lookup::Refused(code)) if error::is_missing(code) => {
+            (None, TopicLookup::Refused(code)) if error::is_missing(code) => {
                 admin.request_auto_creation(topic, code)
             }
             (_, found) => found,
@@ -52,16 +57,16 @@ impl Shared {
 impl Admin {
     /// Triggers the brokers' auto-creation of a topic that they have reported as missing with
     /// `code`, by looking it up again.
-    fn request_auto_creation(&self, topic: &str, code: Code) -> Lookup {
+    fn request_auto_creation(&self, topic: &str, code: Code) -> TopicLookup {
         let code = match look_up_topic(self.client.inner(), topic) {
             // The topic stays pending until a lookup through the producer finds it too.
-            Ok(Lookup::Exists(_) | Lookup::Pending) => return Lookup::Pending,
-            Ok(Lookup::Refused(newer_code)) => newer_code,
+            Ok(TopicLookup::Exists(_) | TopicLookup::Pending) => return TopicLookup::Pending,
+            Ok(TopicLookup::Refused(newer_code)) => newer_code,
             // `look_up_topic` never returns this variant, so the original code is kept.
-            Ok(Lookup::CreationFailed(_)) => code,
+            Ok(TopicLookup::CreationFailed(_)) => code,
             Err(cause) => {
                 let message = format!("cannot ask the brokers to create topic `{topic}`");
-                return Lookup::CreationFailed(
+                return TopicLookup::CreationFailed(
                     Failure::transient(message).code(error::name(cause)),
                 );
             }
@@ -70,9 +75,9 @@ impl Admin {
         // of an existing topic.
         let may_collide = error::is_missing(code) && topic.contains(['.', '_']);
         if may_collide && let Some(failure) = self.collision(topic) {
-            return Lookup::CreationFailed(failure.code(error::name(code)));
+            return TopicLookup::CreationFailed(failure.code(error::name(code)));
         }
-        Lookup::Refused(code)
+        TopicLookup::Refused(code)
     }
 
     /// Returns a failure if another topic's name differs from `topic` only in `.` and `_`, which

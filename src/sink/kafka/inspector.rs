@@ -11,7 +11,7 @@ use std::{io, thread};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
-use super::admin::{ADMIN_TIMEOUT, Admin, Lookup, look_up_topic};
+use super::admin::{ADMIN_TIMEOUT, Admin, TopicLookup, look_up_topic};
 use super::error;
 use super::producer::Producer;
 use super::settings::TopicSettings;
@@ -32,7 +32,7 @@ pub(super) struct LookupResult {
     /// Whether a partition was stalled when the lookup began.
     pub(super) was_stalled: bool,
     /// The topic's metadata, or librdkafka's error code if no broker answered.
-    pub(super) found: Result<Lookup, Code>,
+    pub(super) found: Result<TopicLookup, Code>,
     /// Whether the lookup used the producer's connection, which it shares with deliveries.
     pub(super) used_producer: bool,
     /// Whether a broker answered a new client after the lookup had failed. It is `false` unless
@@ -94,7 +94,7 @@ pub(super) fn spawn_lookups(
 fn prefetch_reactivated(
     producer: &Weak<Producer>,
     topics: &[Arc<Topic>],
-) -> HashMap<String, Lookup> {
+) -> HashMap<String, TopicLookup> {
     let reactivated = topics
         .iter()
         .filter(|topic| topic.availability() == TopicAvailability::NeedsLookup)
@@ -105,7 +105,7 @@ fn prefetch_reactivated(
             producer.client().fetch_metadata(/* all topics */ None, ADMIN_TIMEOUT)
     {
         let found = metadata.topics().iter();
-        return found.map(|topic| (topic.name().to_owned(), Lookup::of(topic))).collect();
+        return found.map(|topic| (topic.name().to_owned(), TopicLookup::of(topic))).collect();
     }
     HashMap::new()
 }
@@ -127,7 +127,7 @@ impl LookupResult {
     fn fetch(
         shared: &Shared,
         topic: Arc<Topic>,
-        prefetched: Option<Lookup>,
+        prefetched: Option<TopicLookup>,
         producer: &Producer,
         admins: &LookupAdmins,
     ) -> Self {
@@ -176,7 +176,7 @@ impl LookupResult {
             _ => found,
         };
         let settings = match (&found, admin) {
-            (Ok(Lookup::Exists(_)), Some(admin)) => admin.topic_settings(&topic.name),
+            (Ok(TopicLookup::Exists(_)), Some(admin)) => admin.topic_settings(&topic.name),
             _ => TopicSettings::new(),
         };
         Self {

@@ -16,7 +16,9 @@ use rdkafka::error::KafkaError;
 use rdkafka::{Offset, TopicPartitionList};
 use tokio::time::Instant;
 
-use super::admin::{ADMIN_TIMEOUT, Lookup, MAX_PARTITIONS_PER_REQUEST, Reader, look_up_topics};
+use super::admin::{
+    ADMIN_TIMEOUT, MAX_PARTITIONS_PER_REQUEST, Reader, TopicLookup, look_up_topics,
+};
 use super::shared::Shared;
 use super::topic::{Topic, Topics};
 use crate::primitives::sabotage;
@@ -173,7 +175,9 @@ fn read_ends<'a>(
     let mut ends = Vec::new();
     let mut by_leader: BTreeMap<i32, Vec<&Expectation>> = BTreeMap::new();
     for expected in expectations {
-        let Some(Lookup::Exists(partitions)) = topics.get(&*expected.topic.name) else { continue };
+        let Some(TopicLookup::Exists(partitions)) = topics.get(&*expected.topic.name) else {
+            continue;
+        };
         match partitions.iter().find(|it| usize::try_from(it.partition) == Ok(expected.partition)) {
             Some(found) if found.leader < 0 => {}
             Some(found) => by_leader.entry(found.leader).or_default().push(expected),

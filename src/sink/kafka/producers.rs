@@ -12,7 +12,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{Producer as _, PurgeConfig};
 use tokio::time::Instant;
 
-use super::admin::{ADMIN_TIMEOUT, Lookup, look_up_topic};
+use super::admin::{ADMIN_TIMEOUT, TopicLookup, look_up_topic};
 use super::client_limits::ClientLimits;
 use super::merging::IS_PATCHED;
 use super::producer::{self, Deliveries, Producer};
@@ -124,7 +124,7 @@ impl Producers {
             // Fetch the topic's metadata, and then make a request that only the partition's leader
             // can answer.
             partition_by_leader.values().all(|(topic, partition)| {
-                matches!(look_up_topic(producer.client(), topic), Ok(Lookup::Exists(_)))
+                matches!(look_up_topic(producer.client(), topic), Ok(TopicLookup::Exists(_)))
                     && producer.client().fetch_watermarks(topic, *partition, ADMIN_TIMEOUT).is_ok()
             })
         };

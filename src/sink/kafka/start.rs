@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::admin::{self, Admin, Lookup};
+use super::admin::{self, Admin, TopicLookup};
 use super::driver::{ActivePool, Driver};
 use super::error::{self, ErrorContext};
 use super::login::LoginRenewal;
@@ -315,16 +315,16 @@ fn wait_for_topic(
     loop {
         let has_timed_out = Instant::now() >= deadline;
         match admin::look_up_topic(producer.client(), name) {
-            Ok(Lookup::Exists(_)) => return Ok(()),
-            Ok(Lookup::Refused(code)) if error::is_missing(code) && **brokers_auto_create => {
+            Ok(TopicLookup::Exists(_)) => return Ok(()),
+            Ok(TopicLookup::Refused(code)) if error::is_missing(code) && **brokers_auto_create => {
                 return Ok(());
             }
-            Ok(Lookup::Refused(code)) if has_timed_out || !error::is_missing(code) => {
+            Ok(TopicLookup::Refused(code)) if has_timed_out || !error::is_missing(code) => {
                 return Err(shared.error_context.topic_failure(name, code));
             }
             // The topic is still being created. That is no error, because the driver keeps
             // requesting its metadata.
-            Ok(Lookup::Pending) if has_timed_out => return Ok(()),
+            Ok(TopicLookup::Pending) if has_timed_out => return Ok(()),
             Err(code) if has_timed_out => {
                 return Err(shared.error_context.client_failure(code, &code.to_string()));
             }
@@ -343,14 +343,14 @@ fn verify_topic_exists_or_is_creatable(
     create_topics: &CreateTopics,
 ) -> Result<(), Failure> {
     match admin::look_up_topic(producer.client(), name) {
-        Ok(Lookup::Refused(code)) if error::is_missing(code) => {
+        Ok(TopicLookup::Refused(code)) if error::is_missing(code) => {
             let admin = shared
                 .create_admin_client()
                 .map_err(|error| error::client_creation_failed(&error))?;
             let validate_only = true;
             admin.create(shared, name, create_topics, validate_only).map(drop)
         }
-        Ok(Lookup::Refused(code)) => Err(shared.error_context.topic_failure(name, code)),
+        Ok(TopicLookup::Refused(code)) => Err(shared.error_context.topic_failure(name, code)),
         Ok(_) => Ok(()),
         Err(code) => Err(shared.error_context.client_failure(code, &code.to_string())),
     }

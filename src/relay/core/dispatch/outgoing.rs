@@ -62,7 +62,7 @@ pub struct SinkDispatcher {
     pub sink: Sink,
     pub capabilities: Capabilities,
     pub metrics: SinkMetrics,
-    mailbox: Mailbox,
+    pub(super) mailbox: Mailbox,
     /// The buffer for the mailbox's updates, which is reused to save allocations.
     update_buffer: Vec<SinkUpdate>,
     /// All deliveries, in their lanes.
@@ -161,15 +161,12 @@ impl SinkDispatcher {
         self.prune_slots();
     }
 
-    /// Makes the sink's client give up its events, because another instance may take the stream.
-    pub fn recall_for_lost_stream(&mut self) {
+    /// Makes the sink's client give up its events, because later ones of their keys may take
+    /// another way, through another instance or another lane.
+    pub fn abort_deliveries(&mut self) {
         if !sabotage::active(Fault::KeepEventsInClient) {
             self.sink.recall(Recall::LostStream);
         }
-    }
-
-    pub fn is_recalling(&self) -> bool {
-        self.mailbox.pending_recall().is_some()
     }
 
     /// Queues an event at the end of its lane.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{ClientState, MonitorAction, TopicMonitor};
 use crate::primitives::failure::FailureClass;
-use crate::sink::kafka::admin::{Lookup, Replicas};
+use crate::sink::kafka::admin::{Replicas, TopicLookup};
 use crate::sink::kafka::block::Until;
 use crate::sink::kafka::error;
 use crate::sink::kafka::health::Replacement;
@@ -35,7 +35,7 @@ pub(in crate::sink::kafka) struct TopicAnswer {
     pub availability: TopicAvailability,
     /// Whether a partition was stalled when the lookup began.
     pub was_stalled: bool,
-    pub found: Lookup,
+    pub found: TopicLookup,
     /// The topic's configuration on the broker, such as `min.insync.replicas`. It is empty if it
     /// was not needed, or cannot be read.
     pub settings: TopicSettings,
@@ -80,18 +80,18 @@ impl TopicMonitor {
         let is_needed = topic.state.usage == TopicUsage::Literal || topic.state.has_in_flight();
 
         match (answer.availability, &answer.found) {
-            (_, Lookup::Pending) => {}
-            (_, Lookup::Exists(partitions)) => {
+            (_, TopicLookup::Pending) => {}
+            (_, TopicLookup::Exists(partitions)) => {
                 self.on_found(topic, partitions, answer, client, now);
             }
-            (TopicAvailability::Open, Lookup::Refused(code))
+            (TopicAvailability::Open, TopicLookup::Refused(code))
                 if error::is_missing(*code) && !is_needed =>
             {
                 // An unused topic has been deleted. Have it retired, so that the sink neither
                 // reports it as missing nor creates it again.
                 topic.state.usage = TopicUsage::Deleted;
             }
-            (TopicAvailability::NeedsLookup, Lookup::Refused(_)) => {
+            (TopicAvailability::NeedsLookup, TopicLookup::Refused(_)) => {
                 // The topic may have been deleted while it was retired. With the availability
                 // `Unknown`, the next lookup creates it again, if the sink is configured to create
                 // topics. The producers must be replaced, because they would continue with the old
@@ -99,19 +99,22 @@ impl TopicMonitor {
                 topic.state.tracker.set_availability(TopicAvailability::Unknown, now);
                 self.health.request_replacement(Replacement::Planned);
             }
-            (TopicAvailability::Open, Lookup::Refused(code)) => {
+            (TopicAvailability::Open, TopicLookup::Refused(code)) => {
                 // The topic no longer accepts events. The replacement returns those that are still
                 // in flight to the relay.
                 self.close(topic, *code, now);
                 self.health.request_replacement(Replacement::Planned);
             }
-            (TopicAvailability::Unknown, Lookup::Refused(code))
+            (TopicAvailability::Unknown, TopicLookup::Refused(code))
                 if error::is_missing(*code) && may_be_propagating => {}
-            (TopicAvailability::Unknown | TopicAvailability::Closed, Lookup::Refused(code)) => {
+            (
+                TopicAvailability::Unknown | TopicAvailability::Closed,
+                TopicLookup::Refused(code),
+            ) => {
                 let failure = self.error_context.topic_failure(topic.name, *code);
                 self.block(Some(topic.name), failure, Until::Cleared);
             }
-            (_, Lookup::CreationFailed(failure)) => {
+            (_, TopicLookup::CreationFailed(failure)) => {
                 // A `Fixable` failure needs an operator, and is reported at once. Any other may
                 // only mean that Kafka's controller is changing, so it is reported
                 // only if it outlasts `PROPAGATION_TIME`.

@@ -9,7 +9,7 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use super::{WantedTail, discard_for};
 use crate::sink::kafka::admin::{
-    ADMIN_TIMEOUT, Admin, Lookup, MAX_PARTITIONS_PER_REQUEST, Reader, Replicas, look_up_topics,
+    ADMIN_TIMEOUT, Admin, MAX_PARTITIONS_PER_REQUEST, Reader, Replicas, TopicLookup, look_up_topics,
 };
 use crate::sink::kafka::error;
 use crate::sink::kafka::settings::number;
@@ -66,10 +66,10 @@ pub(super) fn look_up<'a>(
 }
 
 /// Returns the replicas of the tail's partition, if it has a leader.
-fn replicas(topics: &HashMap<String, Lookup>, tail: &WantedTail) -> Result<Replicas, Discard> {
+fn replicas(topics: &HashMap<String, TopicLookup>, tail: &WantedTail) -> Result<Replicas, Discard> {
     let partitions = match topics.get(&*tail.topic) {
-        Some(Lookup::Exists(partitions)) => partitions,
-        Some(Lookup::Refused(code)) => return Err(discard_for(*code)),
+        Some(TopicLookup::Exists(partitions)) => partitions,
+        Some(TopicLookup::Refused(code)) => return Err(discard_for(*code)),
         _ => return Err(Discard::Failed("the topic's metadata is unavailable".to_owned())),
     };
     match partitions.iter().find(|replicas| replicas.partition == tail.partition) {

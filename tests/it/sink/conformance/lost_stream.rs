@@ -98,6 +98,10 @@ async fn count_late_events(
     let database_proxy = Proxy::start(database.cluster().port()).await;
     let url = database.relay_url_at(database_proxy.port());
     let mut settings = outbox.settings.clone().with("source.postgres.url", url);
+    if matches!(receiver, Receiver::Kafka(_)) {
+        // The count assumes that the next session sends each event once, even after a late copy.
+        settings = settings.with("sinks.out.kafka.prevent_duplicates", false);
+    }
     if matches!(receiver, Receiver::RabbitMq { .. }) {
         // A heartbeat from the broker makes the kernel reset a closed socket and discard its bytes,
         // which would hide them. This is the longest interval that the broker agrees to by default.

@@ -12,7 +12,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use crate::sink::SinkUpdate;
-use crate::sink::kafka::admin::{Lookup, Replicas};
+use crate::sink::kafka::admin::{Replicas, TopicLookup};
 use crate::sink::kafka::error::ErrorContext;
 use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::monitor::{
@@ -182,9 +182,9 @@ impl MonitorFixture {
             partitions.push(Replicas { partition, leader: *leader, count: 1, in_sync: 1 });
         }
         let found = if partitions.is_empty() {
-            Lookup::Refused(Code::UnknownTopicOrPartition)
+            TopicLookup::Refused(Code::UnknownTopicOrPartition)
         } else {
-            Lookup::Exists(partitions)
+            TopicLookup::Exists(partitions)
         };
 
         let state = self.topic.lock();
