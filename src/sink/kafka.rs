@@ -397,8 +397,12 @@ impl SinkClient for KafkaSink {
         let (topic_index, _) = partition::topic_and_partition(lane);
         let Some(topic) = self.topics.by_index(topic_index) else { return Lookup::Absent };
 
-        let retention = topic.lock().retention;
-        let time = RecordTime::choose(event, retention, now_ms());
+        let state = topic.lock();
+        let time = RecordTime::choose(event, state.retention, now_ms());
+        // A tail that was read before a loss shows records that are gone.
+        let is_candidate = is_candidate && !state.history.has_loss_in_session();
+        drop(state);
+
         let has_in_flight = self.topics.has_in_flight(lane);
         reader.find(Offer { lane, event, time: &time, is_candidate, has_in_flight })
     }

@@ -24,6 +24,7 @@ const READINGS_TO_CONFIRM: u8 = 3;
 pub(super) struct TopicHistory {
     partitions: BTreeMap<usize, PartitionHistory>,
     has_new_loss: bool,
+    has_loss_in_session: bool,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +58,7 @@ impl TopicHistory {
     /// Begins a session of the relay. `in_flight` has the number of unacknowledged records of each
     /// partition.
     pub(super) fn begin_session(&mut self, in_flight: impl IntoIterator<Item = u64>) {
+        self.has_loss_in_session = false;
         for (partition, earlier) in in_flight.into_iter().enumerate() {
             let history = self.partitions.entry(partition).or_default();
             history.first_record = FirstRecord::Awaited { earlier };
@@ -121,12 +123,18 @@ impl TopicHistory {
     /// that one cause counts once.
     pub(super) fn on_loss(&mut self) {
         self.has_new_loss = true;
+        self.has_loss_in_session = true;
         for history in self.partitions.values_mut() {
             *history = PartitionHistory {
                 first_record: history.first_record,
                 ..PartitionHistory::default()
             };
         }
+    }
+
+    /// Returns whether a loss was found since the session began.
+    pub(super) fn has_loss_in_session(&self) -> bool {
+        self.has_loss_in_session
     }
 
     /// Returns whether a loss was found since the last call.
@@ -181,6 +189,15 @@ mod tests {
             history.take_new_loss()
         });
         assert_eq!(was_recreated, [false, false, false, false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_loss_is_remembered_until_the_next_session() {
+        let mut history = TopicHistory::default();
+        history.on_loss();
+        assert!(history.take_new_loss() && history.has_loss_in_session());
+        history.begin_session([]);
+        assert!(!history.has_loss_in_session());
     }
 
     #[test]

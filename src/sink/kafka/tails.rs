@@ -5,9 +5,10 @@
 //! candidate to its end. That candidate waits until the tail is read.
 //!
 //! ```text
-//!  no event yet ── candidate ──▶ Reading ── read to its end ──▶ Read
-//!       │                           │ error, or limit exceeded
-//!       └──── any other event ──────┴──────────▶ Unread: every event is sent
+//!  no candidate yet ── candidate ──▶ Reading ── read to its end ──▶ Read
+//!       │                               │ error, or limit exceeded
+//!       └─ an earlier session's events ─┴──────────▶ Unread: every event is sent
+//!          are in flight
 //! ```
 //!
 //! An event is left out only if a committed record has exactly its bytes, and no other event of the
@@ -34,7 +35,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use tokio::time::Instant;
 
 pub use self::record::{IdHeaders, Record};
@@ -45,8 +46,9 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::routing::RoutedEvent;
 use crate::sink::{Lane, Lookup, RecordOffset};
 
-/// The most records that a session reads, which bounds its memory.
-pub const MAX_RECORDS: u64 = 1_000_000;
+/// The most records that a session reads or remembers, which bounds its memory. A record of a new
+/// key takes 82 bytes, in hash tables that may be half empty.
+pub const MAX_RECORDS: u64 = 400_000;
 
 /// How long a session waits for reads in total. Simultaneous waits count once.
 pub const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -126,9 +128,11 @@ pub struct Finished {
 #[derive(Debug)]
 pub struct Tails {
     id_headers: Arc<IdHeaders>,
+    /// The hashes of the keys that were sent to each lane before its first candidate.
+    sent_early: HashMap<Lane, HashSet<u64>>,
     /// The lanes that wait for their tails.
     reading: BTreeSet<Lane>,
-    /// The other lanes that have had an event. With `None`, every event of the lane is sent.
+    /// The lanes that need no read any more. With `None`, every event of the lane is sent.
     decided: HashMap<Lane, Option<Tail>>,
     requests: Vec<ReadRequest>,
     records_left: u64,
@@ -142,6 +146,7 @@ impl Tails {
     pub fn new(id_headers: Arc<IdHeaders>) -> Self {
         Self {
             id_headers,
+            sent_early: HashMap::default(),
             reading: BTreeSet::new(),
             decided: HashMap::default(),
             requests: Vec::new(),
@@ -160,7 +165,7 @@ impl Tails {
         }
         let candidate_time_ms = self.candidate_time_ms(&offer);
         let Some(decided) = self.decided.get_mut(&lane) else {
-            return self.on_first_event(&offer, candidate_time_ms, now);
+            return self.on_unread_lane(&offer, candidate_time_ms, now);
         };
         let Some(tail) = decided else { return Lookup::Absent };
 
@@ -181,26 +186,39 @@ impl Tails {
         let commit_ms = commit_micros.div_euclid(1000);
         let has_commit_time =
             event.timestamp_micros == Some(commit_micros) && time.timestamp_ms == Some(commit_ms);
-        // A record without a key does not show which other records it must follow.
-        let hides_its_order = event.key.is_none() && event.ordering_key.is_some();
+        // Only its key shows which other records a record must follow. A route that chooses the
+        // partition may keep several keys in order.
+        let hides_its_order =
+            event.ordering_key.is_some() && (event.key.is_none() || event.partition.is_some());
 
         let is_recognizable =
             has_commit_time && !hides_its_order && self.id_headers.identifies(event);
         (is_candidate && is_recognizable).then_some(commit_ms)
     }
 
-    /// Decides whether the tail of a partition is read.
-    fn on_first_event(
+    /// Starts the read of a partition's tail at its first candidate, if that is safe.
+    fn on_unread_lane(
         &mut self,
         offer: &Offer<'_>,
         candidate_time_ms: Option<i64>,
         now: Instant,
     ) -> Lookup {
         let lane = offer.lane;
-        // An event in flight could be appended behind the tail, and be a repeat of an older event.
-        let may_read = !offer.has_in_flight && !self.wait_left.is_zero();
-        let Some(time_ms) = candidate_time_ms.filter(|_| may_read) else {
+        // An earlier session's event could be appended behind the tail, and be a repeat of any key.
+        // So could one of this session, but its key is known.
+        let has_unknown_in_flight = offer.has_in_flight && !self.sent_early.contains_key(&lane);
+        if has_unknown_in_flight || self.wait_left.is_zero() || self.records_left == 0 {
+            self.sent_early.remove(&lane);
             self.decided.insert(lane, None);
+            return Lookup::Absent;
+        }
+
+        let Some(time_ms) = candidate_time_ms else {
+            let keys = self.sent_early.entry(lane).or_default();
+            let key_hash = Record::of_event(offer.event, offer.time).key_hash(&self.id_headers);
+            if key_hash.is_some_and(|hash| keys.insert(hash)) {
+                self.records_left -= 1;
+            }
             return Lookup::Absent;
         };
         self.reading.insert(lane);
@@ -254,9 +272,10 @@ impl Tails {
             self.wait_left = deadline.saturating_duration_since(now);
         }
 
+        let sent_keys = self.sent_early.remove(&lane).unwrap_or_default();
         let (tail, discarded) = match read {
             Ok(read) if read.is_complete() || sabotage::active(Fault::EndTailEarly) => {
-                (Some(read.into_tail()), None)
+                (Some(read.into_tail(&sent_keys)), None)
             }
             Ok(read) => (None, Some(read.shortfall())),
             Err(reason) => (None, Some(reason)),

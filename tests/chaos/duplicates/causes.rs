@@ -71,8 +71,8 @@ pub enum Cause {
     RepeatInKey,
     /// The key's timestamps go backward, or an earlier commit's is far ahead of the event's.
     TimeBackward,
-    /// A record for which a relay reads no tail may have been the session's first in the partition.
-    PartitionReachedFirst,
+    /// Another event of the key was sent without a lookup, and the later ones had to follow it.
+    KeySentFirst,
 }
 
 impl Cause {
@@ -95,7 +95,7 @@ impl Cause {
         Self::SharedId,
         Self::RepeatInKey,
         Self::TimeBackward,
-        Self::PartitionReachedFirst,
+        Self::KeySentFirst,
     ];
 }
 
@@ -276,14 +276,12 @@ impl Evidence<'_> {
         let mut causes = BTreeSet::new();
         for index in repeat.earlier + 1..repeat.duplicate {
             let record = &self.records[index];
-            if !is_in_partition(record) {
+            if !is_in_partition(record) || !record.has_key_of(duplicate) {
                 continue;
             }
-            if record.has_key_of(duplicate) {
-                causes.extend(self.cause_of_raised_floor(index));
-            }
+            causes.extend(self.cause_of_raised_floor(index));
             if record.relay == duplicate.relay && self.may_be_sent_without_reading(record) {
-                causes.insert(Cause::PartitionReachedFirst);
+                causes.insert(Cause::KeySentFirst);
             }
         }
 

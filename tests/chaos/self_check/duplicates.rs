@@ -147,9 +147,9 @@ fn a_record_excuses_only_its_own_key_or_partition() {
     older.place.timestamp -= 1;
     assert_eq!(causes_with(older), [Some(Cause::TimeBackward), None]);
 
-    let mut resent = record(3, "c");
+    let mut resent = record(3, "a");
     resent.headers.insert("pgoutbox-resent".to_owned(), String::new());
-    assert_eq!(causes_with(resent.clone()), [Some(Cause::PartitionReachedFirst); 2]);
+    assert_eq!(causes_with(resent.clone()), [Some(Cause::KeySentFirst), None]);
     resent.place.partition = 1;
     assert_eq!(causes_with(resent), [None; 2], "excused by another partition");
 

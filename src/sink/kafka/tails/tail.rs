@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use super::Discard;
 use super::record::{Digest, IdHeaders, Record};
@@ -131,7 +131,9 @@ impl TailRead {
         Discard::Incomplete { position: self.unread.start, end: self.unread.end }
     }
 
-    pub(super) fn into_tail(self) -> Tail {
+    /// Ends the read. The session has already sent events of `sent_keys`, so it finds none of them.
+    pub(super) fn into_tail(mut self, sent_keys: &HashSet<u64>) -> Tail {
+        self.tail.keys.retain(|key_hash, _| !sent_keys.contains(key_hash));
         self.tail
     }
 }

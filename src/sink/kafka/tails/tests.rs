@@ -203,6 +203,7 @@ fn an_event_that_cannot_be_recognized_starts_no_read() {
         usual.with(|event| event.route = RouteIndex(1)),
         usual.with(|event| event.route = RouteIndex::DEAD_LETTER),
         usual.with(|event| (event.key, event.ordering_key) = (None, Some(7))),
+        usual.with(|event| (event.partition, event.ordering_key) = (Some(0), Some(7))),
     ];
     let mut offers = Vec::from_iter(unrecognizable.iter().map(Sent::offer));
     offers.push(Offer { is_candidate: false, ..usual.offer() });
@@ -211,10 +212,31 @@ fn an_event_that_cannot_be_recognized_starts_no_read() {
     for offer in offers {
         let mut tails = new_session();
         assert_eq!(tails.find(offer, Instant::now()), Lookup::Absent, "{offer:?}");
-        // The session has now sent to the partition.
-        assert_eq!(tails.find(usual.offer(), Instant::now()), Lookup::Absent, "{offer:?}");
         assert_eq!(tails.take_requests(), []);
     }
+}
+
+#[test]
+fn a_partition_with_events_of_an_earlier_session_in_flight_is_never_read() {
+    let log = [event("a", 1, 0), event("b", 2, 1)];
+    let mut tails = new_session();
+    assert_eq!(find(&mut tails, &log, Offer { has_in_flight: true, ..log[0].offer() }), None);
+    assert_eq!(find(&mut tails, &log, log[1].offer()), None);
+}
+
+#[test]
+fn an_event_ahead_of_the_first_candidate_makes_only_its_own_key_repeat() {
+    let parked = event("a", 1, 0);
+    let log = [event("a", 2, 1), event("b", 3, 2)];
+    let mut tails = new_session();
+    assert_eq!(find(&mut tails, &log, Offer { is_candidate: false, ..parked.offer() }), None);
+
+    // The retry is still in flight, so it would land behind event 2.
+    let offsets = log.each_ref().map(|sent| {
+        let offer = Offer { has_in_flight: true, ..sent.offer() };
+        find(&mut tails, &log, offer)
+    });
+    assert_eq!(offsets, [None, Some(1)]);
 }
 
 #[test]

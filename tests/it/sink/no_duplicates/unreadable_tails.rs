@@ -16,7 +16,7 @@ on_postgres!(
 );
 
 /// The most records that a session reads.
-const MAX_TAIL_RECORDS: i64 = 1_000_000;
+const MAX_TAIL_RECORDS: i64 = 400_000;
 
 async fn without_the_read_acl_events_are_repeated_and_check_names_it(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
