@@ -81,11 +81,12 @@ impl<'a> Record<'a> {
         Some(FixedState::default().hash_one(id))
     }
 
-    /// Returns the hash of the key. A record without a key uses its ID.
+    /// Returns the hash of the key. A record without a key uses its ID, which is hashed twice so
+    /// that it differs from a key with the same text.
     pub(super) fn key_hash(&self, names: &IdHeaders) -> Option<u64> {
         match self.key {
             Some(key) => Some(FixedState::default().hash_one(key)),
-            None => self.id_hash(names),
+            None => self.id_hash(names).map(|id_hash| FixedState::default().hash_one(id_hash)),
         }
     }
 

@@ -194,6 +194,12 @@ fn an_event_without_a_key_is_found_by_its_id() {
 }
 
 #[test]
+fn an_id_is_not_mistaken_for_a_key_with_the_same_text() {
+    let [keyless, keyed] = [event("", 1, 0).with(|event| event.key = None), event("1", 2, 0)];
+    assert_eq!(offsets(&[&keyed], &[&keyless, &keyed]), [None, Some(0)]);
+}
+
+#[test]
 fn an_event_that_cannot_be_recognized_starts_no_read() {
     let usual = event("a", 1, 0);
     let unrecognizable = [
