@@ -24,6 +24,7 @@
 //! | [`Leftovers`] | Records such rows, which the relay has never sent, so that marking and retention spare them |
 //! | [`ServerRun`] | Detects a restart or failover of the server |
 //! | [`TableStatistics`] | Has the server's counts of inserted and deleted rows |
+//! | [`PageSizer`] | Chooses the number of rows in a page, from the sizes of the previous ones |
 //! | [`Digests`] | Holds hashes that identify events, whether they were read from the WAL or from a table |
 //! | [`precedes_rewrite`] | Builds the SQL that distinguishes new writes from the rows that a table rewrite has copied |
 //! | [`output_text`] | Builds the SQL for a column's text as pgoutput sends it |
@@ -53,6 +54,7 @@ mod statistics;
 mod catalog;
 mod catalog_cache;
 mod selection;
+mod page_size;
 pub mod page;
 mod digest;
 pub mod sql;
@@ -77,6 +79,7 @@ pub use self::mentions::mentions;
 pub use self::order_time::{OrderTime, TimeType, interval_sql};
 pub use self::ordering_key::{key_part_sql, output_text};
 pub use self::other_status::OtherStatus;
+pub use self::page_size::PageSizer;
 pub use self::progress::Progress;
 pub use self::rewrite::{last_rewrite_age, precedes_rewrite};
 pub use self::sequence::UnorderedSequence;
