@@ -138,7 +138,8 @@ pub mod internals {
     /// The state machine that runs a resend, and the state that it stores, for `tests/simulation`.
     pub mod resend {
         pub use crate::postgres::jobs::resend::machine::{
-            ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep, SelectedTable,
+            ListLimits, ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep,
+            RowList, SelectedTable,
         };
         pub use crate::postgres::store::extra_row::incomplete::{
             IncompleteCause, IncompleteEdit, IncompleteEntry,

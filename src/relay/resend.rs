@@ -9,6 +9,9 @@
 //! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest
 //!    event arrives last.
 //!
+//! A resender that lists rows before it watches their keys first starts the core's *log* of all
+//! live events. A watched key's logged events count as noted.
+//!
 //! The submodule `attempts` decides when the resender stops retrying a failing event. As long as at
 //! most `MAX_ISOLATED_FAILING_KEYS` keys fail, the failures are blamed on those keys, rather than
 //! on an outage.
@@ -46,6 +49,11 @@ pub type ResendTicket = u64;
 /// An instruction from the resender to the core. A session that is ending ignores it.
 #[derive(Debug)]
 pub enum ResendOrder {
+    /// Starts the log of live events anew. The reply has the IDs of recently streamed transactions,
+    /// whose events were sent although a query may not see their rows yet. The resender waits until
+    /// they are visible, so that it does not miss a key's newest event.
+    StartLog(oneshot::Sender<Vec<u32>>),
+    StopLog,
     Watch(WatchRequest),
     Send(ResendPage),
 }
@@ -67,10 +75,9 @@ pub struct WatchRequest {
 /// The core's reply to a [`WatchRequest`].
 #[derive(Debug)]
 pub struct WatchedKeys {
-    /// The IDs of recently streamed transactions, whose events were sent although a query may not
-    /// see their rows yet. The resender waits until they are visible, so that it does not miss
-    /// a key's newest event.
-    pub recent_xids: Vec<u32>,
+    /// Whether the keys' noted events reach back to the start of the log. That is not so if the
+    /// log has overflowed, or was never started.
+    pub has_logged_events: bool,
     /// The watched keys that the resend must leave out, because they have held or parked events.
     /// Events that are only delayed by an outage do not count, because the resend can wait for
     /// their delivery.

@@ -1,18 +1,18 @@
 //! Drives the production `ResendMachine` in the core's simulation, and answers its queries from the
 //! committed events.
 //!
-//! A resend works in batches. It finds the next keys, has the core *watch* them for new events,
-//! lists their rows, and then reads and sends these in pages. Rows are ordered by their key's
-//! number, which in production is a hash of the key, and then by their `place`, which here means
-//! the value of the table's order column. With `world.routing.has_short_key`, the ordering key
-//! omits the aggregate type.
+//! A resend has the core log all new events, and lists the next rows. For each batch of their keys,
+//! it has the core *watch* the keys, and then reads and sends the rows in pages. Rows are ordered
+//! by their key's number, which in production is a hash of the key, and then by their `place`,
+//! which here means the value of the table's order column. With `world.routing.has_short_key`, the
+//! ordering key omits the aggregate type.
 //!
 //! [`waits`] delays a query until recent commits are visible, and its result until the earlier
 //! events are confirmed.
 
 mod waits;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::parked::TableName;
@@ -20,14 +20,14 @@ use pgoutbox::internals::relay::{
     Input, MAX_RESEND_UPDATES, ResendOrder, ResendUpdate, WatchRequest,
 };
 use pgoutbox::internals::resend::{
-    IncompleteEntry, JobState, ReadRow, ResendJob, ResendKey, ResendLayout, ResendLimits,
-    ResendMachine, ResendRow, ResendStep, SelectedTable, TableLayout,
+    IncompleteEntry, JobState, ListLimits, ReadRow, ResendJob, ResendKey, ResendLayout,
+    ResendLimits, ResendMachine, ResendRow, ResendStep, RowList, SelectedTable, TableLayout,
 };
 use pgoutbox::internals::routing::ordering_hash;
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::sync::{mpsc, oneshot};
 
-use self::waits::{Awaited, Listing, PendingStep};
+use self::waits::{Awaited, PendingStep};
 use crate::actions::{Key, NO_KEY};
 use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
@@ -36,10 +36,12 @@ use crate::incomplete::ResendFacts;
 use crate::session::Session;
 use crate::world::World;
 
-// Pages and batches are small, so that even a short resend has several.
+// Pages, batches and lists are small, so that even a short resend has several.
 const MAX_PAGE_ROWS: usize = 3;
-const MAX_BATCH_KEYS: usize = 3;
-const BATCH_ROWS: usize = 9;
+const LIST_LIMITS: ListLimits = ListLimits { bytes: 700, batch_keys: 3, batch_rows: 9 };
+/// No simulation has enough events to overflow the core's log. A batch of several keys is told of
+/// an overflow whenever the number of actions so far is a multiple of this.
+const LOG_OVERFLOW_PERIOD: usize = 4;
 /// A resender that takes this many steps without waiting is considered stuck in a loop, which fails
 /// the simulation.
 pub const MAX_RESEND_STEPS: usize = 2000;
@@ -74,8 +76,6 @@ pub struct Resender {
     /// confirmed.
     pending: Option<PendingStep>,
     pub fails_next_query: bool,
-    /// The number of the key at which the current batch began.
-    cursor_key: Option<i64>,
 }
 
 impl Resender {
@@ -109,7 +109,6 @@ impl Resender {
             order: Some(ResendOrder::Watch(watch)),
             pending: None,
             fails_next_query: false,
-            cursor_key: None,
         }
     }
 }
@@ -190,19 +189,30 @@ impl Session<'_, '_> {
     /// Carries out `step`, and gives the machine the result. Returns whether the resender can
     /// continue without waiting.
     fn execute_resend_step(&mut self, step: ResendStep) -> Checked<bool> {
+        if matches!(step, ResendStep::Load) {
+            self.step(Input::Resend(ResendOrder::StopLog))?;
+        }
         // Once another process has taken over, this session may no longer store the resend's
         // progress.
         let is_owner = self.is_owner();
         let world = &mut *self.world;
         let now = world.now.instant;
-        let Resender {
-            machine, update_sender: sender, order, fails_next_query, cursor_key, ..
-        } = &mut self.resender;
+        let Resender { machine, update_sender: sender, order, fails_next_query, .. } =
+            &mut self.resender;
 
         match step {
             ResendStep::Wait(_) => return Ok(false),
             ResendStep::Save(..) if !is_owner => return Ok(false),
+            ResendStep::StartLog => {
+                let (reply, mut recent_xids) = oneshot::channel();
+                self.step(Input::Resend(ResendOrder::StartLog(reply)))?;
+                let Ok(recent_xids) = recent_xids.try_recv() else { return Ok(false) };
+                self.resender.machine.on_log_started(recent_xids);
+                return Ok(true);
+            }
             ResendStep::Watch(keys) => {
+                let overflows =
+                    keys.len() > 1 && world.actions_taken.is_multiple_of(LOG_OVERFLOW_PERIOD);
                 let (reply, mut watched) = oneshot::channel();
                 let watch = WatchRequest {
                     keys,
@@ -210,6 +220,10 @@ impl Session<'_, '_> {
                     updates: sender.clone(),
                     reply,
                 };
+                // A stopped log looks the same as one that has overflowed.
+                if overflows {
+                    self.step(Input::Resend(ResendOrder::StopLog))?;
+                }
                 self.step(Input::Resend(ResendOrder::Watch(watch)))?;
                 let Ok(answer) = watched.try_recv() else { return Ok(false) };
                 self.resender.machine.on_watched(answer);
@@ -242,38 +256,23 @@ impl Session<'_, '_> {
                     }],
                 );
             }
-            ResendStep::FindKeys { cursor, awaits_backlog, .. } => {
-                *cursor_key = Some(cursor.key);
-                let mut keys = BTreeMap::new();
-                for row in
-                    world.select_rows(|row| (row.key, row.place) > (cursor.key, cursor.place))
-                {
-                    keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
-                }
-                let keys: Vec<_> = keys.into_values().take(MAX_BATCH_KEYS).collect();
-                // With `awaits_backlog`, the machine gets the result only once the earlier events
-                // are confirmed.
-                let awaits_backlog = awaits_backlog && !keys.is_empty();
-                return self.finish_listing(Listing::Keys(keys), awaits_backlog);
-            }
-            ResendStep::ListRows { keys, awaits_backlog, .. } => {
-                let mut rows = world.select_rows(|row| {
-                    keys.iter().any(|key| key.key == row.key && key.first_place <= row.place)
-                });
-                // A full batch also includes the rows that share the place of its last row.
-                let last = rows.get(BATCH_ROWS - 1).map(|row| (row.key, row.place));
-                rows.retain(|row| last.is_none_or(|last| (row.key, row.place) <= last));
+            ResendStep::ListRows { cursor, awaits_backlog, .. } => {
+                let rows =
+                    world.select_rows(|row| (row.key, row.place) > (cursor.key, cursor.place));
                 // The cursor's key continues from the previous batch. Record all its rows but the
                 // last.
-                for pair in rows.windows(2) {
-                    let row = &pair[0];
-                    let next = &pair[1];
-                    if row.key == next.key && Some(row.key) == *cursor_key {
-                        world.resend.rows_of_continued_keys.insert(row.id.parse().unwrap());
-                    }
+                let continued = Vec::from_iter(rows.iter().filter(|row| row.key == cursor.key));
+                for row in continued.iter().rev().skip(1) {
+                    world.resend.rows_of_continued_keys.insert(row.id.parse().unwrap());
                 }
-                let result = Listing::Rows { rows, is_all: last.is_none() };
-                return self.finish_listing(result, awaits_backlog);
+                let mut list = RowList::new(LIST_LIMITS);
+                for row in &rows {
+                    list.push(row.key, row.place, &row.id, || world.resend_key(row));
+                }
+                // With `awaits_backlog`, the machine gets the result only once the earlier events
+                // are confirmed.
+                let awaits_backlog = awaits_backlog && !list.is_empty();
+                return self.finish_listing(list, awaits_backlog);
             }
             ResendStep::Read { rows, .. } => {
                 for row in rows.iter().take(MAX_PAGE_ROWS) {

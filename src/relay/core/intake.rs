@@ -270,6 +270,11 @@ impl Intake {
                         event.id.as_bytes(),
                         &self.transaction,
                     );
+                } else {
+                    // An operator's retry may deliver this event before a resend reaches its key,
+                    // and the resend's list of rows may be older than the event.
+                    let id = event.id.as_bytes();
+                    cx.resend_watch.log_id(event.ordering_key, id, &self.transaction);
                 }
                 parker.on_unroutable(cx, event, self.transaction, number, place, reservation);
             }

@@ -24,6 +24,13 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
         return;
     }
     match order {
+        ResendOrder::StartLog(reply) => {
+            cx.resend_watch.start_log();
+            // The log lacks the events that were already sent, so the resender must find their
+            // rows. The stream can deliver a transaction before queries see them.
+            reply.send(cx.resend_watch.recent_transactions()).ok();
+        }
+        ResendOrder::StopLog => cx.resend_watch.stop_log(),
         ResendOrder::Watch(WatchRequest { keys, incomplete, updates, reply }) => {
             // The reply lists the keys that have held or parked events, so that the resend leaves
             // them out.
@@ -41,12 +48,8 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
             // delayed.
             let delayed = cx.resend_watch.watch(keys);
             parker.release_live(cx, delayed);
-            // The stream can deliver a transaction before queries see its rows. The resender gets
-            // the recent transaction IDs, so that it can wait for those rows before it
-            // reads the table.
-            reply
-                .send(WatchedKeys { recent_xids: cx.resend_watch.recent_transactions(), parked })
-                .ok();
+            let has_logged_events = cx.resend_watch.is_logging();
+            reply.send(WatchedKeys { has_logged_events, parked }).ok();
         }
         ResendOrder::Send(page) => send_page(cx, parker, page),
     }

@@ -14,7 +14,9 @@
 //!
 //! A key is given as its `u64` hash. If a resent event fails, the submodule `notifier` withholds
 //! the key's later resent events until the resender resumes the key, which keeps their order.
+//! The submodule `log` has the events that a key received before it was watched.
 
+mod log;
 mod notifier;
 
 use std::collections::{HashMap, VecDeque};
@@ -23,6 +25,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
+use self::log::LiveLog;
 use self::notifier::ResendNotifier;
 use super::unsettled::Unsettled;
 use crate::outbox::Transaction;
@@ -50,6 +53,7 @@ pub struct ResendWatch {
     /// that polls or backfills.
     recent_xids: VecDeque<u32>,
     watched: HashMap<u64, WatchedKey, FixedState>,
+    log: LiveLog,
     pub notifier: ResendNotifier,
     /// The last number that `next_number` returned.
     sequence: u32,
@@ -96,16 +100,43 @@ impl ResendWatch {
         self.delayed_count
     }
 
-    /// Replaces the watched keys, and returns the events that were delayed. A key that stays
-    /// watched keeps its noted events, unless an overflow has left them incomplete.
+    /// Starts the log anew. It begins with the noted events, so that a key which stays watched
+    /// keeps them.
+    pub fn start_log(&mut self) {
+        let mut noted = Vec::new();
+        if !self.has_overflowed {
+            for (key, watched) in &self.watched {
+                noted.extend(watched.noted.iter().map(|event| (*key, event.clone())));
+            }
+        }
+        self.log = LiveLog::start(noted);
+    }
+
+    pub fn stop_log(&mut self) {
+        self.log = LiveLog::default();
+    }
+
+    /// Whether the log has every live event since its start.
+    pub fn is_logging(&self) -> bool {
+        self.log.events().is_some()
+    }
+
+    /// Replaces the watched keys, and returns the events that were delayed. The keys' logged events
+    /// become their noted ones. Without a log, a key that stays watched keeps its noted events,
+    /// unless an overflow has left them incomplete.
     pub fn watch(&mut self, keys: Vec<u64>) -> Vec<Unsettled> {
         let delayed = self.release_all();
         let mut earlier = std::mem::take(&mut self.watched);
-        if std::mem::take(&mut self.has_overflowed) {
+        if std::mem::take(&mut self.has_overflowed) || self.is_logging() {
             earlier.clear();
         }
         self.watched =
             keys.into_iter().map(|key| (key, earlier.remove(&key).unwrap_or_default())).collect();
+        for (key, event) in self.log.events().unwrap_or_default() {
+            if let Some(watched) = self.watched.get_mut(key) {
+                watched.noted.push(event.clone());
+            }
+        }
         self.noted_count = self.watched.values().map(|it| it.noted.len()).sum();
         delayed
     }
@@ -117,25 +148,29 @@ impl ResendWatch {
         delayed
     }
 
-    /// Notes a live event if its key is watched.
+    /// Logs a live event, and notes it if its key is watched.
     pub fn note(&mut self, event: &RoutedEvent) {
         self.note_id(event.ordering_key, &event.id, &event.transaction);
     }
 
-    /// Notes a live event by its ID if its ordering key is watched. The event need not be routed
-    /// yet.
+    /// Logs a live event by its ID, and notes it if its ordering key is watched. The event need not
+    /// be routed yet.
     pub fn note_id(&mut self, key: Option<u64>, id: &[u8], transaction: &Transaction) {
+        self.log_id(key, id, transaction);
         if !self.has_overflowed
             && let Some(key) = key
             && let Some(watched) = self.watched.get_mut(&key)
         {
-            let id = String::from_utf8_lossy(id).into_owned();
-            // The resender needs the transaction ID only to wait until a streamed row is visible.
-            let is_streaming = !self.recent_xids.is_empty();
-            let xid = is_streaming.then(|| transaction.id());
-            watched.noted.push(NotedEvent { id, xid });
+            watched.noted.push(noted_event(id, transaction, &self.recent_xids));
             self.noted_count += 1;
             self.has_overflowed = self.noted_count > MAX_NOTED_EVENTS;
+        }
+    }
+
+    /// Logs a live event by its ID, without noting it for the current watch.
+    pub fn log_id(&mut self, key: Option<u64>, id: &[u8], transaction: &Transaction) {
+        if let Some(key) = key {
+            self.log.push(key, || noted_event(id, transaction, &self.recent_xids));
         }
     }
 
@@ -143,8 +178,7 @@ impl ResendWatch {
     /// for sending, after noting it if its key is watched.
     pub fn delay_or_note(&mut self, event: Unsettled) -> Option<Unsettled> {
         let watched = event.event.ordering_key.and_then(|key| self.watched.get_mut(&key));
-        let Some(watched) = watched else { return Some(event) };
-        if let Some((_, delayed)) = &mut watched.delayed {
+        if let Some((_, delayed)) = watched.and_then(|watched| watched.delayed.as_mut()) {
             delayed.push(event);
             self.delayed_count += 1;
             return None;
@@ -237,4 +271,11 @@ impl ResendWatch {
         assert_eq!(self.noted_count, self.watched.values().flat_map(|it| &it.noted).count());
         assert_eq!(self.notifier.in_flight(), origins.iter().filter_map(|it| it.ticket()).count());
     }
+}
+
+fn noted_event(id: &[u8], transaction: &Transaction, recent_xids: &VecDeque<u32>) -> NotedEvent {
+    // The resender needs the transaction ID only to wait until a streamed row is visible.
+    let is_streaming = !recent_xids.is_empty();
+    let xid = is_streaming.then(|| transaction.id());
+    NotedEvent { id: String::from_utf8_lossy(id).into_owned(), xid }
 }

@@ -15,6 +15,7 @@
 //! | `json_member_keys` | Ordering keys that are a member of a JSON column |
 //! | `killed` | Relays that are killed during a resend |
 //! | `memory` | That a large resend runs in bounded memory |
+//! | `cost` | That one scan of the table serves many batches, although newer events arrive |
 //! | `visibility` | That a resend waits until queries see every transaction whose events may have been delivered |
 
 mod selection;
@@ -25,6 +26,7 @@ mod quoted_names;
 mod json_member_keys;
 mod killed;
 mod memory;
+mod cost;
 mod visibility;
 
 use serde_json::json;

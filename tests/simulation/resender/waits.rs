@@ -1,7 +1,7 @@
 //! Simulates the two waits around a resend's queries.
 //!
 //! Before a query, the resend waits until the transactions that the slot has streamed are visible,
-//! or it would miss their rows. After listing keys or rows, it may wait until the table's existing
+//! or it would miss their rows. After listing rows, it may wait until the table's existing
 //! rows (its *backlog*) are confirmed, or it would overtake them. The methods return whether the
 //! resender can continue, and an error if a check is violated.
 //!
@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::resend::{ResendKey, ResendRow, ResendStep};
+use pgoutbox::internals::resend::{ResendStep, RowList};
 use tokio::time::Instant;
 
 use crate::actions::Setting;
@@ -32,17 +32,7 @@ pub(super) enum Awaited {
     /// The query of `step` runs once these transactions are visible.
     Visibility { xids: Vec<u32>, step: ResendStep },
     /// The query has run. The resender gets its result once this many events are confirmed.
-    Backlog { events: usize, result: Listing },
-}
-
-/// The result of a query for the keys or rows of the next batch.
-pub(super) enum Listing {
-    Keys(Vec<ResendKey>),
-    /// `is_all` is false if the batch's size limit may have cut off further rows.
-    Rows {
-        rows: Vec<ResendRow>,
-        is_all: bool,
-    },
+    Backlog { events: usize, result: RowList },
 }
 
 impl Session<'_, '_> {
@@ -70,7 +60,7 @@ impl Session<'_, '_> {
                 return self.execute_resend_step(step);
             }
             Awaited::Backlog { events, result } if self.world.confirmed_events >= events => {
-                self.return_listing(result);
+                self.resender.machine.on_list(result);
                 return Ok(true);
             }
             Awaited::Visibility { .. } => Reached::ResendAwaitedVisibility,
@@ -90,13 +80,13 @@ impl Session<'_, '_> {
     /// until the table's backlog is confirmed.
     pub(super) fn finish_listing(
         &mut self,
-        result: Listing,
+        result: RowList,
         awaits_backlog: bool,
     ) -> Checked<bool> {
         // Scripted tests use this setting to skip the wait, so that first deliveries and resent
         // events mix.
         if !awaits_backlog || self.world.has_setting(Setting::ResendDuringBacklog) {
-            self.return_listing(result);
+            self.resender.machine.on_list(result);
             return Ok(true);
         }
 
@@ -106,12 +96,5 @@ impl Session<'_, '_> {
         let newest_row = (0..self.world.wal.visible_events()).rfind(|id| !deleted.contains(id));
         let events = newest_row.map_or(0, |id| id + 1);
         self.begin_wait(Awaited::Backlog { events, result })
-    }
-
-    fn return_listing(&mut self, result: Listing) {
-        match result {
-            Listing::Keys(keys) => self.resender.machine.on_keys(keys),
-            Listing::Rows { rows, is_all } => self.resender.machine.on_rows(rows, is_all),
-        }
     }
 }

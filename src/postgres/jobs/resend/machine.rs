@@ -13,12 +13,13 @@
 //!   └── no job ────┘  └────────── its end is stored ──────┘
 //! ```
 //!
-//! A job resends each table in *batches* of keys. It *lists* the IDs of a batch's rows with one
-//! query, and then reads and sends the rows in *pages*. A *replay* is the resend of one key within
-//! a batch.
+//! A job *lists* the keys and row IDs of a large part of a table with one query. It works off that
+//! list in *batches* of keys, whose rows it reads and sends in *pages*. A *replay* is the resend of
+//! one key within a batch.
 //!
-//! Live events can overtake the resent ones. The core therefore *watches* the batch's keys: it
-//! *notes* the IDs of their live events, which the job repeats after the old ones.
+//! Live events can overtake the resent ones. The core therefore *logs* the IDs of all live events
+//! from just before the query. It also *watches* the batch's keys: it *notes* their logged and
+//! further live events, which the job repeats after the old ones.
 //!
 //! A key has *begun* once one of its events may have been sent, and is *unfinished* until the
 //! cursor passes it. Before it begins, it is *reserved* in the stored job, so that a restart knows
@@ -29,6 +30,7 @@
 //! | [`interface`] | the steps, and the types of their results |
 //! | [`run`] | the phases of a job, and when it is stored |
 //! | [`range`] | the table, the [`cursor`] and the keys that may have been partly sent |
+//! | [`row_list`] | the listed rows, and their division into batches |
 //! | [`batch`] | the events in flight, and the choice of the next page within the limits of [`pacing`] |
 //! | [`key`] | one key's rows and retries |
 //! | [`completeness`] | which destinations lack a key's newest event |
@@ -43,6 +45,7 @@ mod completeness;
 mod key;
 mod list;
 mod range;
+mod row_list;
 mod batch;
 mod run;
 
@@ -50,12 +53,11 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use self::batch::RETRY_BACKOFF;
-pub use self::interface::{
-    MAX_BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
-};
+pub use self::interface::{ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable};
 use self::list::IncompleteList;
 pub use self::pacing::MAX_PAGE_BYTES;
 use self::range::{JobOrigin, JobRange};
+pub use self::row_list::{ListLimits, RowList};
 use self::run::JobRun;
 use crate::postgres::store::extra_row::incomplete::IncompleteEntry;
 use crate::postgres::store::resend_job::{JobState, ResendJob};
@@ -200,10 +202,17 @@ impl ResendMachine {
         }
     }
 
-    /// Takes the next keys to resend. An empty list means that the table is finished.
-    pub fn on_keys(&mut self, keys: Vec<ResendKey>) {
+    /// Takes the core's reply to a `StartLog` step, which has the recently streamed transactions.
+    pub fn on_log_started(&mut self, recent_xids: Vec<u32>) {
         if let Some(run) = &mut self.run {
-            run.on_keys(keys, &mut self.incomplete_list);
+            run.on_log_started(recent_xids);
+        }
+    }
+
+    /// Takes the next rows to resend. An empty list means that the table is finished.
+    pub fn on_list(&mut self, list: RowList) {
+        if let Some(run) = &mut self.run {
+            run.on_list(list, &mut self.incomplete_list);
         }
     }
 
@@ -212,15 +221,7 @@ impl ResendMachine {
         if self.must_reset_watch {
             self.must_reset_watch = false;
         } else if let Some(run) = &mut self.run {
-            run.on_watched(watched);
-        }
-    }
-
-    /// Takes the IDs of the rows of the batch's keys. Unless `has_all_rows` is set, that list was
-    /// cut off at its size limit.
-    pub fn on_rows(&mut self, rows: Vec<ResendRow>, has_all_rows: bool) {
-        if let Some(run) = &mut self.run {
-            run.on_rows(rows, has_all_rows, &self.incomplete_list);
+            run.on_watched(watched, &self.incomplete_list);
         }
     }
 

@@ -7,7 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::machine::{MAX_PAGE_BYTES, ReadRow, ResendRow};
 use super::rows::ResendTable;
-use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::parked::RowStates;
 use crate::postgres::table::page::{PageLimits, PageQuery, select_rows_sql};
@@ -30,11 +30,17 @@ impl ResendTable {
             return Ok(vec![None; ids.len()]);
         }
 
-        // The query finds each row's position in `wanted`. It matches on `key:id`, because an ID
-        // may be unique only within its key.
-        let qualified_ids = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
+        // The query joins the rows with their first positions in `wanted`. It matches on the key
+        // too, because an ID may be unique only within its key. The prefix keeps the names apart
+        // from those of the table's columns.
+        let numbers = Vec::from_iter(wanted.iter().map(|row| row.key.to_string())).join(",");
+        let positions = format!(
+            "(SELECT key, id, min(position)
+              FROM unnest('{{{numbers}}}'::bigint[], {}) WITH ORDINALITY AS listed (key, id, position)
+              GROUP BY key, id) AS pgoutbox_wanted (pgoutbox_key, pgoutbox_id, pgoutbox_position)",
+            text_array(&ids)
+        );
         let id = escape_identifier(&table.id_column);
-        let position = format!("array_position({qualified_ids}, concat({key}, ':', {id}))");
         // `select_rows_sql` selects the table's columns and two more values, which become fields of
         // each row of the page:
         // - The page's sort key becomes `row.place`. Despite that name, it is the row's position in
@@ -42,14 +48,17 @@ impl ResendTable {
         // - An arbitrary text becomes `row.identity`. Here, it carries the row's place within its
         //   key.
         let place_as_text = format!("{place}::text");
+        // A `JOIN` clause would hide the table's system columns.
         let sql = format!(
-            "{} WHERE {} AND {position} IS NOT NULL",
-            select_rows_sql(table, &position, Some(&place_as_text)),
+            "{}, {positions} WHERE {} AND {key} = pgoutbox_key AND concat({id}) = pgoutbox_id",
+            select_rows_sql(table, "pgoutbox_position", Some(&place_as_text)),
             table.id_in_sql(&ids)
         );
         let limits =
             PageLimits { rows: ids.len(), bytes: MAX_PAGE_BYTES, max_event_bytes: max_event_size };
-        let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
+        // With outdated statistics, the server could otherwise compare each row with each position.
+        let statement_limits =
+            Limits::PAGE.with(QuerySetting::NoNestedLoop).with_lock(Duration::from_secs(10));
         let no_server_restart_check = None;
         let page = PageQuery { statement_limits, ..PageQuery::new(sql) }
             .read(session, table, no_server_restart_check, limits)

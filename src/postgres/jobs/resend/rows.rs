@@ -6,37 +6,26 @@
 //! table's order column, or else by their creation time.
 
 mod count;
+mod listing;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-
 pub use self::count::ResendTotals;
 use super::filter::{filter_condition, includes_table};
-use super::machine::{MAX_BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
+use super::machine::SelectedTable;
 use super::routes::route_hashes;
 use super::{ResendFilter, ResendJob};
 use crate::config::{Config, PostgresConfig};
-use crate::outbox::{Role, RoleSource, Transaction};
+use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::state::State;
 use crate::postgres::store::RelayView;
 use crate::postgres::store::resend_job::TableLayout;
-use crate::postgres::table::{Catalog, Table, key_part_sql, output_text};
+use crate::postgres::table::{Catalog, Table, key_part_sql};
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
-use crate::primitives::terminal::truncate_with_ellipsis;
-use crate::report::resend::ResendCursor;
-use crate::routing::{KeyColumns, Router, ordering_hash};
-
-/// A longer part of an ordering key is truncated in the list of incomplete keys.
-const MAX_KEY_PART_LENGTH: usize = 500;
-/// How many rows one query lists. Rows that share the last one's key and place are included beyond
-/// this limit.
-const MAX_LISTED_ROWS: usize = 50_000;
+use crate::routing::{KeyColumns, Router};
 
 /// The timeout is long enough to scan a large table. No lock or snapshot is held for longer than
 /// one statement.
@@ -69,16 +58,6 @@ pub struct ResendTable {
     id: String,
     /// The SQL condition for the events that match the operator's filter.
     condition: String,
-}
-
-/// A result row of the query in [`ResendTable::next_keys`].
-#[derive(Deserialize)]
-struct FoundKey {
-    key: i64,
-    /// The place of the key's first selected row.
-    first: i64,
-    /// The values that the ordering key consists of.
-    parts: Vec<Option<String>>,
 }
 
 impl ResendTable {
@@ -263,117 +242,10 @@ impl ResendTable {
         format!("WHERE {}", self.condition)
     }
 
-    /// Returns the next batch of keys after `cursor`, which is empty at the end of the table. A
-    /// partly sent key comes first, even if the rows that matched the filter have since been
-    /// sent or deleted.
-    pub async fn next_keys(
-        &self,
-        session: &SqlSession,
-        router: &mut Router,
-        cursor: &ResendCursor,
-    ) -> Result<Vec<ResendKey>, Failure> {
-        let Self { key, place, condition, .. } = self;
-        let wanted = match cursor {
-            // The cursor is at the start of the table.
-            ResendCursor { key: i64::MIN, .. } => condition.clone(),
-            // The cursor's key is finished.
-            ResendCursor { key: last, place: i64::MAX, .. } => {
-                format!("({condition}) AND {key} > {last}")
-            }
-            // The cursor is within a key, whose remaining rows are wanted too.
-            ResendCursor { key: last, place: reached, .. } => {
-                let rest = format!("{key} = {last} AND {place} > {reached}");
-                // Without `--only`, a key's later events are resent even if they do not match the
-                // filter.
-                let wanted = if self.only { condition } else { &self.are_events };
-                let rest = format!("{rest} AND ({wanted})");
-                format!("({condition}) AND {key} > {last} OR {rest}")
-            }
-        };
-
-        let parts = self.key_columns.parts.iter();
-        let parts: Vec<_> =
-            parts.map(|part| output_text(&key_part_sql(&self.table.shape, part))).collect();
-        // All rows of a key have the same parts, so `min(parts)` merely picks them.
-        let sql = format!(
-            "SELECT key, min(place) AS first, min(parts) AS parts
-             FROM (SELECT {key} AS key, {place} AS place, ARRAY[{}]::text[] AS parts
-                   FROM {} WHERE {wanted}) AS chosen
-             GROUP BY key ORDER BY key LIMIT {MAX_BATCH_KEYS}",
-            parts.join(", "),
-            self.table.name.sql()
-        );
-        let found: Vec<FoundKey> = self.read(session, &sql).await?;
-        Ok(found.into_iter().map(|found| self.resend_key(router, found)).collect())
-    }
-
-    /// Converts a key from the query, and adds the hash by which the core identifies it. To get the
-    /// same hash as the core, it has the router extract the key from a stand-in event that has only
-    /// the key's values.
-    fn resend_key(
-        &self,
-        router: &mut Router,
-        FoundKey { key, first, parts }: FoundKey,
-    ) -> ResendKey {
-        let shape = &self.table.shape;
-        let event = self.event_with(&self.key_columns, &parts);
-        let parts = router.key_parts(&event, &Transaction::default());
-        let ordering_key =
-            parts.as_ref().map(|parts| ordering_hash(&shape.schema, &shape.table, parts));
-        let text = |part: Bytes| {
-            truncate_with_ellipsis(&String::from_utf8_lossy(&part), MAX_KEY_PART_LENGTH)
-        };
-        let parts = parts.into_iter().flatten().map(|part| part.map(text)).collect();
-        ResendKey { key, ordering_key, parts, first_place: first }
-    }
-
-    /// Lists the rows to resend for these keys, sorted by key and place. The flag is `true` if the
-    /// list is complete, and `false` if it has reached `MAX_LISTED_ROWS`.
-    pub async fn list_rows(
-        &self,
-        session: &SqlSession,
-        keys: &[ResendKey],
-    ) -> Result<(Vec<ResendRow>, bool), Failure> {
-        let Self { key, place, id, condition, .. } = self;
-        let condition = if self.only { condition } else { &self.are_events };
-        let sql_array_of = |number: &dyn Fn(&ResendKey) -> i64| {
-            let numbers: Vec<_> = keys.iter().map(|key| number(key).to_string()).collect();
-            format!("'{{{}}}'::bigint[]", numbers.join(","))
-        };
-
-        // Rows have the same place if they share a creation time, or predate the order column.
-        let tiebreaker = self.table.tiebreaker_sql();
-        let tie = match self.table.order_time() {
-            Some(time) => format!("{}, {tiebreaker}", time.key_sql()),
-            None => tiebreaker,
-        };
-
-        // The query takes each key's rows from its first selected place on. `WITH TIES` keeps the
-        // rows of one place together, and `tie` sorts them.
-        let sql = format!(
-            "SELECT key, place, id
-             FROM (SELECT its.key, its.place, its.id, its.tie
-                   FROM (SELECT {key} AS key, {place} AS place, {id} AS id, ROW({tie}) AS tie
-                         FROM {} WHERE {condition}) AS its
-                   JOIN unnest({}, {}) AS wanted (key, first) USING (key)
-                   WHERE its.place >= wanted.first
-                   ORDER BY its.key, its.place FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES) AS found
-             ORDER BY key, place, tie",
-            self.table.name.sql(),
-            sql_array_of(&|key| key.key),
-            sql_array_of(&|key| key.first_place),
-        );
-        let rows: Vec<ResendRow> = self.read(session, &sql).await?;
-        let has_all_rows = rows.len() < MAX_LISTED_ROWS;
-        Ok((rows, has_all_rows))
-    }
-
-    async fn read<T: DeserializeOwned>(
-        &self,
-        session: &SqlSession,
-        sql: &str,
-    ) -> Result<Vec<T>, Failure> {
-        let operation = format!("looking for events in `{}`", self.table.name);
-        session.fetch(&operation, SEARCH_LIMITS, sql).await
+    /// Whether rows that do not match the filter are resent too. Without `--only`, each key is
+    /// resent from its first matching row to its end. If the filter selects all events, there are
+    /// no later rows to add.
+    fn adds_later_rows(&self) -> bool {
+        !self.only && self.condition != self.are_events
     }
 }

@@ -145,6 +145,8 @@ impl ResendWorker {
         };
         match step {
             ResendStep::Load => {
+                // No job is running, so nothing needs the core's log of live events.
+                orders.send(ResendOrder::StopLog).await.map_err(|_| session_ended())?;
                 let session = session.get().await?;
                 let job = resend_job::read(session, &claim.slot).await?;
                 // A replaced instance must not adopt its successor's job, or its old events could
@@ -161,14 +163,10 @@ impl ResendWorker {
                     tables.iter().map(|it| it.to_selected_table(config)).collect(),
                 );
             }
-            ResendStep::FindKeys { oid, cursor, awaits_backlog } => {
-                let session = session.get().await?;
-                let keys = table(oid)?.next_keys(session, router, &cursor).await?;
-                // Resent events must not overtake the rows that still await their first delivery.
-                if awaits_backlog && !keys.is_empty() {
-                    until_delivered(session, &claim.slot, &table(oid)?.table).await?;
-                }
-                machine.on_keys(keys);
+            ResendStep::StartLog => {
+                let (reply, recent_xids) = oneshot::channel();
+                orders.send(ResendOrder::StartLog(reply)).await.map_err(|_| session_ended())?;
+                machine.on_log_started(recent_xids.await.map_err(|_| session_ended())?);
             }
             ResendStep::Watch(keys) => {
                 let (reply, watched) = oneshot::channel();
@@ -181,18 +179,19 @@ impl ResendWorker {
                 orders.send(ResendOrder::Watch(watch)).await.map_err(|_| session_ended())?;
                 machine.on_watched(watched.await.map_err(|_| session_ended())?);
             }
-            ResendStep::ListRows { oid, keys, mut xids, awaits_backlog } => {
+            ResendStep::ListRows { oid, cursor, expected_rows, mut xids, awaits_backlog } => {
                 let session = session.get().await?;
                 // Wait until the recently streamed transactions (`xids`) and the table's current
                 // writers are visible. The listing would otherwise miss a commit that a synchronous
                 // standby has not confirmed yet.
                 xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
-                let (rows, has_all_rows) = table(oid)?.list_rows(session, &keys).await?;
-                if awaits_backlog {
+                let list = table(oid)?.list_rows(session, router, &cursor, expected_rows).await?;
+                // Resent events must not overtake the rows that still await their first delivery.
+                if awaits_backlog && !list.is_empty() {
                     until_delivered(session, &claim.slot, &table(oid)?.table).await?;
                 }
-                machine.on_rows(rows, has_all_rows);
+                machine.on_list(list);
             }
             ResendStep::Read { oid, rows, xids } => {
                 let session = session.get().await?;

@@ -1,7 +1,6 @@
 //! Defines the steps that the resend state machine asks its worker to perform, and the results that
 //! the worker returns.
 
-use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::outbox::OutboxEvent;
@@ -9,8 +8,6 @@ use crate::postgres::store::extra_row::incomplete::{IncompleteEdit, IncompleteKe
 use crate::postgres::store::resend_job::{ResendJob, TableLayout};
 use crate::relay::parked::ParkedState;
 use crate::report::resend::ResendCursor;
-
-pub const MAX_BATCH_KEYS: usize = 5000;
 
 /// What the worker must do next. Each step names the machine's method that takes its result. That
 /// method, or `on_error`, must be the next call.
@@ -25,17 +22,25 @@ pub const MAX_BATCH_KEYS: usize = 5000;
 ///   delivery.
 #[derive(Debug)]
 pub enum ResendStep {
-    /// Read the stored job and the incomplete keys, and call `on_loaded`.
+    /// Have the core stop its log, read the stored job and the incomplete keys, and call
+    /// `on_loaded`.
     Load,
     /// Look up the tables that the job selects, and call `on_tables`.
     Describe(Box<ResendJob>),
-    /// Select the table's next keys after the cursor, and call `on_keys`.
-    FindKeys { oid: u32, cursor: ResendCursor, awaits_backlog: bool },
+    /// Have the core record the IDs of all live events from now on, and call `on_log_started`.
+    StartLog,
+    /// List the table's next keys and row IDs after the cursor, and call `on_list`. The scan covers
+    /// as many keys as should fill a list if the table has `expected_rows` rows to resend.
+    ListRows {
+        oid: u32,
+        cursor: ResendCursor,
+        expected_rows: u64,
+        xids: Vec<u32>,
+        awaits_backlog: bool,
+    },
     /// Have the core record the IDs of live events for exactly the keys with these
     /// [`ResendKey::ordering_key`] hashes, and call `on_watched`.
     Watch(Vec<u64>),
-    /// List the IDs of these keys' rows, and call `on_rows`.
-    ListRows { oid: u32, keys: Vec<ResendKey>, xids: Vec<u32>, awaits_backlog: bool },
     /// Read as many of these rows as fit into a page, and call `on_read`.
     Read { oid: u32, rows: Vec<ResendRow>, xids: Vec<u32> },
     /// Store the job and the edits of the incomplete keys in one transaction, and call `on_saved`.
@@ -89,7 +94,7 @@ impl ResendKey {
 }
 
 /// Identifies a row to resend, without its payload.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug)]
 pub struct ResendRow {
     /// The number of the row's key.
     pub key: i64,

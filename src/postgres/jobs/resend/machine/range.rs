@@ -141,6 +141,11 @@ impl JobRange {
         self.last_begun_key.is_some_and(|last| key <= last)
     }
 
+    /// Whether an earlier release may have begun keys that are not reserved yet.
+    pub(super) fn is_lagging(&self) -> bool {
+        self.layout.is_lagging
+    }
+
     /// Whether any key may have begun that the cursor has not passed.
     pub(super) fn has_unfinished_keys(&self) -> bool {
         if self.layout.is_lagging {

@@ -1,14 +1,19 @@
 //! Takes one resend job through its phases, and decides when its progress is stored.
 //!
 //! ```text
-//!  Describe ──▶ FindKeys ──▶ Watch ──▶ ListRows ──▶ Send
-//!     ▲            ▲                                 │
-//!     │            └───── the batch is finished ─────┤
-//!     └────────────────── the batch was aborted ─────┘
+//!  Describe ──▶ StartLog ──▶ ListRows ──▶ Watch ──▶ Send
+//!     ▲            ▲                        ▲        │
+//!     │            │                        └────────┤ the list has another batch
+//!     │            └─────────────────────────────────┤ the list is finished
+//!     └──────────────────────────────────────────────┘ the batch was aborted
 //! ```
 //!
+//! If `Watch` finds that the core's log has overflowed, the list may lack a key's newest event. The
+//! job then lists again while the batch's keys stay watched, and goes from `ListRows` directly to
+//! `Send`. It thus finishes at least one batch per list, however fast the application writes.
+//!
 //! A failed query aborts the batch, or returns directly to `Describe` if there is none. The job
-//! ends when `FindKeys` has no table left, or when it is canceled and has dealt with its unfinished
+//! ends when `StartLog` has no table left, or when it is canceled and has dealt with its unfinished
 //! keys.
 
 use std::collections::HashSet;
@@ -18,12 +23,11 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::batch::{KeyBatch, MAX_ATTEMPTS_WHEN_CANCELED, RETRY_BACKOFF};
-use super::interface::{
-    MAX_BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
-};
+use super::interface::{ReadRow, ResendKey, ResendLimits, ResendStep, SelectedTable};
 use super::list::IncompleteList;
 use super::pacing::Pacing;
 use super::range::JobRange;
+use super::row_list::RowList;
 use crate::postgres::store::resend_job::JobState;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -39,7 +43,10 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct JobRun {
     range: JobRange,
     phase: JobPhase,
+    /// The latest list. The cursor says how much of it is finished.
+    list: RowList,
     pacing: Pacing,
+    /// Reduces the size of a batch once its keys have had too many live events.
     max_batch_keys: usize,
     save_at: Instant,
     /// A rough estimate of the events per second. It counts the events that are read, and is
@@ -54,14 +61,22 @@ pub(super) struct JobRun {
 enum JobPhase {
     /// The job looks up its tables in the catalog.
     Describe,
-    /// The job selects the next keys after the cursor.
-    FindKeys,
+    /// The job asks the core to log all live events, because the list will lack them.
+    StartLog(Option<WatchedBatch>),
+    /// The job lists the next rows after the cursor, once queries see these transactions.
+    ListRows { recent_xids: Vec<u32>, watched: Option<WatchedBatch> },
     /// The job asks the core to note the live events of these keys.
     Watch(Vec<ResendKey>),
-    /// The job lists the IDs of the keys' rows.
-    ListRows(Vec<ResendKey>, WatchedKeys),
-    /// The job reads and sends those rows in pages.
+    /// The job reads and sends their rows in pages.
     Send(Box<KeyBatch>),
+}
+
+/// A batch whose keys are already watched, but whose rows must be listed again.
+#[derive(Debug)]
+struct WatchedBatch {
+    numbers: HashSet<i64>,
+    /// See [`WatchedKeys::parked`].
+    parked: HashSet<u64>,
 }
 
 impl JobRun {
@@ -73,8 +88,9 @@ impl JobRun {
         Self {
             range,
             phase: JobPhase::Describe,
+            list: RowList::default(),
             pacing: Pacing::new(rate, limits, now),
-            max_batch_keys: MAX_BATCH_KEYS,
+            max_batch_keys: usize::MAX,
             save_at: now + SAVE_INTERVAL,
             recent_events: 0,
             failed_queries: 0,
@@ -115,30 +131,28 @@ impl JobRun {
     fn phase_step(&mut self, incomplete_list: &IncompleteList, now: Instant) -> ResendStep {
         let job = self.range.job();
         let oid = self.range.table_oid().unwrap_or_default();
-        // A resend must not overtake the *backlog*, the rows that still await their first delivery.
-        // A job normally waits for them in `FindKeys`. With `--only`, which omits the later events
-        // of the selected keys, it waits in `ListRows`. A canceled job does not wait.
-        let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
         match &mut self.phase {
             JobPhase::Describe => ResendStep::Describe(self.range.stored_form().into()),
-            JobPhase::FindKeys => ResendStep::FindKeys {
-                oid,
-                cursor: self.range.stored_cursor(),
-                awaits_backlog: awaits_backlog && !job.only,
-            },
-            JobPhase::Watch(keys) => {
-                ResendStep::Watch(keys.iter().filter_map(|key| key.ordering_key).collect())
-            }
-            JobPhase::ListRows(keys, watched) => {
-                // The core has not noted the events that it sent before the watch began, so the
-                // query must find their rows. It waits for their transactions,
-                // because a slot can stream a commit before queries see it.
-                let mut xids = watched.recent_xids.clone();
+            JobPhase::StartLog(_) => ResendStep::StartLog,
+            JobPhase::ListRows { recent_xids, .. } => {
+                // The core has not logged the events that it sent before the log began, so the
+                // query must find their rows. It waits for their transactions, because a slot can
+                // stream a commit before queries see it.
+                let mut xids = recent_xids.clone();
                 if sabotage::active(Fault::ListBeforeVisible) {
                     xids.clear();
                 }
-                let awaits_backlog = awaits_backlog && job.only;
-                ResendStep::ListRows { oid, keys: keys.clone(), xids, awaits_backlog }
+                // A resend must not overtake the *backlog*, the rows that still await their first
+                // delivery. A canceled job does not wait for them.
+                let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
+                // The list must include the whole batch that an earlier release may have begun, so
+                // no estimate may narrow its scan.
+                let expected_rows = if self.range.is_lagging() { 0 } else { job.events };
+                let cursor = self.range.stored_cursor();
+                ResendStep::ListRows { oid, cursor, expected_rows, xids, awaits_backlog }
+            }
+            JobPhase::Watch(keys) => {
+                ResendStep::Watch(keys.iter().filter_map(|key| key.ordering_key).collect())
             }
             JobPhase::Send(batch) => {
                 let Some(rows) = batch.select_page(&self.range, self.pacing.budget(now), now)
@@ -182,8 +196,24 @@ impl JobRun {
             self.range.clear_wait_reason();
         }
         if batch.is_over() {
-            self.phase = if batch.is_aborted() { JobPhase::Describe } else { JobPhase::FindKeys };
+            self.phase =
+                if batch.is_aborted() { JobPhase::Describe } else { self.phase_after_batch() };
         }
+    }
+
+    /// Continues with the next keys of the list, or else with a new list.
+    fn phase_after_batch(&self) -> JobPhase {
+        let cursor_key = self.range.stored_cursor().key;
+        // `on_list` deals with a partly sent key, and with the keys that a canceled job or an
+        // earlier release has begun.
+        let needs_new_list = self.range.is_cursor_within(cursor_key)
+            || self.range.job().is_canceled
+            || self.range.is_lagging();
+        if needs_new_list {
+            return JobPhase::StartLog(None);
+        }
+        let keys = self.leading_keys_for_batch(self.list.keys_after(Some(cursor_key)));
+        if keys.is_empty() { JobPhase::StartLog(None) } else { JobPhase::Watch(keys) }
     }
 
     fn end_job_if_done(&mut self, incomplete_list: &mut IncompleteList, now: Now) {
@@ -193,7 +223,8 @@ impl JobRun {
         }
         let is_canceled = range.job().is_canceled;
         // After `Describe`, there is a current table until the last one is finished.
-        let is_complete = matches!(self.phase, JobPhase::FindKeys) && range.table_oid().is_none();
+        let is_complete =
+            matches!(self.phase, JobPhase::StartLog(_)) && range.table_oid().is_none();
         // A canceled job gives up after several failed queries. It must know its current table, to
         // record that as incomplete.
         let is_table_unreadable =
@@ -216,12 +247,26 @@ impl JobRun {
         incomplete_list: &mut IncompleteList,
     ) {
         self.range.on_tables(database, tables, incomplete_list);
-        self.phase = JobPhase::FindKeys;
+        self.phase = JobPhase::StartLog(None);
     }
 
-    /// Takes the next keys after the cursor, and starts a batch with them. If there are none, the
-    /// table is finished.
-    pub(super) fn on_keys(&mut self, keys: Vec<ResendKey>, incomplete_list: &mut IncompleteList) {
+    pub(super) fn on_log_started(&mut self, recent_xids: Vec<u32>) {
+        if let JobPhase::StartLog(watched) = &mut self.phase {
+            self.phase = JobPhase::ListRows { recent_xids, watched: watched.take() };
+        }
+        // The previous list is freed before the next one is read, so that only one takes memory.
+        self.list = RowList::default();
+    }
+
+    /// Takes the next rows after the cursor, and starts a batch with their first keys. If there are
+    /// none, the table is finished.
+    pub(super) fn on_list(&mut self, list: RowList, incomplete_list: &mut IncompleteList) {
+        let JobPhase::ListRows { watched, .. } = &mut self.phase else { return };
+        let watched = watched.take();
+        self.phase = JobPhase::StartLog(None);
+        self.list = list;
+
+        let keys = self.list.keys_after(None);
         // If the cursor is within a key that is not the first of `keys`, that key's remaining rows
         // were deleted, so it is incomplete.
         self.range.pass_key_if_deleted(keys.first().map(|first| first.key), incomplete_list);
@@ -233,11 +278,18 @@ impl JobRun {
         // these keys are treated as begun.
         self.range.extend_inherited_range(last.key);
 
-        let batch_keys = self.leading_keys_for_batch(keys);
+        let mut batch_keys = self.leading_keys_for_batch(keys);
         if batch_keys.is_empty() {
             // The job is canceled, and none of the remaining keys has begun. Move the cursor past
             // the begun keys, so that the job can end.
             self.range.pass_begun_keys();
+        } else if let Some(WatchedBatch { numbers, parked }) = watched
+            && batch_keys.iter().any(|key| numbers.contains(&key.key))
+        {
+            // The job may pass over an unwatched key among these. That key had no selected row at
+            // the time of the previous list, so its rows are newer than the request.
+            batch_keys.retain(|key| numbers.contains(&key.key));
+            self.start_batch(batch_keys, &parked, incomplete_list);
         } else {
             self.phase = JobPhase::Watch(batch_keys);
         }
@@ -264,34 +316,29 @@ impl JobRun {
         batch_keys
     }
 
-    pub(super) fn on_watched(&mut self, watched: WatchedKeys) {
-        if let JobPhase::Watch(keys) = &mut self.phase {
-            self.phase = JobPhase::ListRows(std::mem::take(keys), watched);
+    pub(super) fn on_watched(&mut self, watched: WatchedKeys, incomplete_list: &IncompleteList) {
+        let JobPhase::Watch(keys) = &mut self.phase else { return };
+        let keys = std::mem::take(keys);
+        // A job with `--only` repeats no live events, so it does not need the log.
+        if watched.has_logged_events || self.range.job().only {
+            self.start_batch(keys, &watched.parked, incomplete_list);
+        } else {
+            let numbers = keys.iter().map(|key| key.key).collect();
+            self.phase = JobPhase::StartLog(Some(WatchedBatch { numbers, parked: watched.parked }));
         }
     }
 
-    /// Starts a batch with the listed rows. `has_all_rows` is `false` if the list was cut off at
-    /// its size limit.
-    pub(super) fn on_rows(
+    /// Starts to send the listed rows of `keys`. `parked` has the keys that the batch must leave
+    /// out, because it would overtake their held or parked events.
+    fn start_batch(
         &mut self,
-        rows: Vec<ResendRow>,
-        has_all_rows: bool,
+        keys: Vec<ResendKey>,
+        parked: &HashSet<u64>,
         incomplete_list: &IncompleteList,
     ) {
-        if let JobPhase::ListRows(keys, watched) = &mut self.phase {
-            let keys = std::mem::take(keys);
-            // `watched.parked` has the keys that the batch must leave out, because it would
-            // overtake their held or parked events.
-            let batch = KeyBatch::new(
-                keys,
-                rows,
-                has_all_rows,
-                &watched.parked,
-                &self.range,
-                incomplete_list,
-            );
-            self.phase = JobPhase::Send(Box::new(batch));
-        }
+        let (rows, has_all_rows) = self.list.rows_of(&keys);
+        let batch = KeyBatch::new(keys, rows, has_all_rows, parked, &self.range, incomplete_list);
+        self.phase = JobPhase::Send(Box::new(batch));
     }
 
     /// Turns the rows that were read, with `None` for a deleted one, into a page for the core.

@@ -175,10 +175,7 @@ impl ResendTable {
         }
 
         let rows = format!("SELECT {key} AS key, {place} AS place{definitions} FROM {table}");
-        // Without `--only`, each key is resent from its first matching row to its end. If the
-        // filter's `condition` already selects all events, there are no later rows to add.
-        let adds_later_rows = !self.only && condition != are_events;
-        let selected = if adds_later_rows {
+        let selected = if self.adds_later_rows() {
             format!(
                 "({rows} WHERE {are_events}) AS event JOIN matching_keys USING (key)
                  WHERE event.place >= matching_keys.first_place"
@@ -197,27 +194,19 @@ impl ResendTable {
         )
     }
 
-    /// Builds an event from the values of `columns`, which `row` has from `first_column` on.
-    fn sample_event(
+    /// Builds an event from the values of `columns`, which `row` has from `first_column` on. Its
+    /// other columns are NULL.
+    pub(super) fn sample_event(
         &self,
         columns: &KeyColumns,
         row: &SimpleQueryRow,
         first_column: usize,
     ) -> OutboxEvent {
         let indexes = first_column..first_column + columns.parts.len();
-        let values = indexes.map(|column| row.get(column).map(str::to_owned));
-        self.event_with(columns, &Vec::from_iter(values))
-    }
-
-    /// An event of this table that has `values` in the parts of `columns`, and NULL elsewhere.
-    pub(super) fn event_with(
-        &self,
-        columns: &KeyColumns,
-        values: &[Option<String>],
-    ) -> OutboxEvent {
+        let values: Vec<_> = indexes.map(|column| row.get(column).map(str::to_owned)).collect();
         let shape = &self.table.shape;
         let texts: Vec<_> = (0..shape.columns.len())
-            .map(|index| columns.reconstruct_column(index, values))
+            .map(|index| columns.reconstruct_column(index, &values))
             .collect();
         let values = texts
             .iter()
