@@ -106,6 +106,15 @@ impl Tuple {
         self.bytes.len()
     }
 
+    /// Returns the size that the row would have if it had kept its omitted values.
+    pub fn full_size(&self) -> usize {
+        let omitted_length = |value| match value {
+            Value::Omitted(length) => length as usize,
+            Value::Null | Value::Text(_) | Value::Unchanged => 0,
+        };
+        self.size() + self.values().map(omitted_length).sum::<usize>()
+    }
+
     pub fn values(&self) -> impl Iterator<Item = Value<'_>> {
         let mut rest: &[u8] = &self.bytes;
         // The encoding is valid, so `take_value` fails only at the end of the row, which ends the
@@ -166,6 +175,7 @@ mod tests {
         assert_eq!(tuple.values().collect::<Vec<_>>(), values);
         assert_eq!(tuple.value(3), Some(Value::Omitted(1 << 30)));
         assert_eq!(tuple.value(4), None);
+        assert_eq!(tuple.full_size(), tuple.size() + (1 << 30));
         assert_eq!(Tuple::parse(tuple.bytes.clone(), 4), Ok(tuple));
     }
 

@@ -26,6 +26,7 @@ pub(crate) mod source;
 pub(crate) mod large_transactions;
 pub(crate) mod polling;
 pub(crate) mod backfill;
+mod page_sizes;
 pub(crate) mod server_changes;
 mod column_changes;
 pub(crate) mod parked_table;

@@ -4,9 +4,11 @@
 //! A row's values may take a gigabyte, so the server limits the page before it sends anything:
 //!
 //! 1. The caller's query selects a limited number of rows, without detoasting their values.
-//! 2. The page is cut where the stored sizes of the rows exceed the byte limit.
-//! 3. The remaining values are converted to text, and the page is cut again by the sizes of the
-//!    texts.
+//! 2. Their values are converted to text, one row after another.
+//! 3. The page is *cut*, and the conversion stops, where the texts exceed the byte limit.
+//!
+//! A cut wastes the conversion of the two rows that follow it. A caller that reads many pages
+//! avoids most cuts with a [`PageSizer`](super::PageSizer).
 //!
 //! The texts come from the types' output functions, as in pgoutput. A cast to `text` can give a
 //! different result.
@@ -90,7 +92,14 @@ pub struct RowPage {
 }
 
 impl RowPage {
-    /// Returns the place of the last row, if the byte limit cut off later rows.
+    /// Cuts off the rows of the last place. That is necessary if a plain `LIMIT` may have left out
+    /// further rows of that place.
+    pub fn cut_before_last_place(&mut self) {
+        let last_place = self.rows.last().map(|row| row.place);
+        self.rows.retain(|row| Some(row.place) != last_place);
+    }
+
+    /// Returns the place of the last row, if later rows were cut off.
     pub fn cut_at(&self) -> Option<i128> {
         let last = self.rows.last()?;
         let was_cut = self.rows.len() < self.selected_count;
@@ -261,12 +270,10 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
         columns.map(|(n, length)| expression_for(n, length)).collect::<Vec<_>>().join(", ")
     };
     // Columns of a fixed size (`Short`) do not count towards a row's size.
-    let row_size_sql = |size_function: &str| {
-        let columns = table.columns.iter().map(TableColumn::length).enumerate();
-        let long = columns.filter(|(_, length)| *length != ValueLength::Short);
-        let sizes = long.map(|(n, _)| format!(" + coalesce({size_function}(c{n}), 0)"));
-        format!("0{}", sizes.collect::<String>())
-    };
+    let columns = table.columns.iter().map(TableColumn::length).enumerate();
+    let long_columns = columns.filter(|(_, length)| *length != ValueLength::Short);
+    let sizes: String =
+        long_columns.map(|(n, _)| format!(" + coalesce(octet_length(c{n}), 0)")).collect();
 
     // A `Printed` value, such as a `jsonb`, must be converted to text before it can be measured,
     // whereas a `Stored` one is a string already. `concat` calls the type's output function, and
@@ -282,7 +289,7 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
         ValueLength::Short => format!("c{n}"),
         ValueLength::Stored | ValueLength::Printed => {
             format!(
-                "CASE WHEN size <= {max_event_bytes} OR octet_length(c{n}) <= {MAX_KEPT_VALUE_BYTES} THEN c{n} END"
+                "CASE WHEN size <= {max_event_bytes} OR octet_length(c{n}) <= {MAX_KEPT_VALUE_BYTES} THEN c{n} END AS c{n}"
             )
         }
     });
@@ -290,37 +297,41 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
         ValueLength::Short => "NULL::integer".to_owned(),
         ValueLength::Stored | ValueLength::Printed => format!("octet_length(c{n})"),
     });
+    let names = select_list(&|n, _| format!("c{n}"));
 
     // The statement has these stages:
     // - `found` is the caller's query, in which `writer` is the ID of the writing transaction.
-    // - `stored` adds the running total of the rows' stored sizes.
-    // - `texts` cuts the page by that total, and converts the remaining values to text.
-    // - `sized` and `summed` add each row's size as text and its running total, by which the final
-    //   `SELECT` cuts the page again.
+    // - `sorted` sorts the rows while their values are still compressed or stored out of line.
+    // - `texts` converts the values, and `sized` adds each row's size as text.
+    // - `kept` drops the large values of oversized events, so that no later stage buffers them.
+    // - `summed` adds the running total of the sizes. Rows that share a place have the same total
+    //   and the same `rank`, which is one more than the number of rows before them.
     //
-    // `OFFSET 0` makes the server convert each value only once, and keeps the order known, which
-    // avoids a second sort.
+    // The server computes the rows of `summed` only as they are read, and returns them in that
+    // order. The subquery in `LIMIT` stops at the first row that does not fit, so the remaining
+    // rows are never converted. If all rows fit, it returns NULL, which means no limit.
+    //
+    // Each `ORDER BY` keeps the planner from merging its stage into the next, which would convert
+    // a value several times. It also keeps the order known, without which the server would convert
+    // all rows in order to sort them again.
     format!(
         "WITH found AS MATERIALIZED ({rows_query}
-         ), stored AS (
-             SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
+         ), sorted AS (
+             SELECT * FROM found ORDER BY place
          ), texts AS (
-             SELECT place, writer, identity, {texts} FROM stored
-             WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
-             OFFSET 0
+             SELECT place, writer, identity, {texts} FROM sorted ORDER BY place
          ), sized AS (
-             SELECT *, {} AS size FROM texts
-         ), summed AS (
-             SELECT *, sum(size) OVER (ORDER BY place) AS total FROM sized
+             SELECT *, 0{sizes} AS size FROM texts ORDER BY place
+         ), kept AS (
+             SELECT place, writer, identity, size, {values},
+                    CASE WHEN size > {max_event_bytes} THEN ARRAY[{lengths}]::text END AS lengths
+             FROM sized ORDER BY place
+         ), summed AS MATERIALIZED (
+             SELECT *, sum(size) OVER by_place AS total, rank() OVER by_place AS rank
+             FROM kept WINDOW by_place AS (ORDER BY place)
          )
-         SELECT place, writer, {values},
-                CASE WHEN size > {max_event_bytes} THEN ARRAY[{lengths}]::text END,
-                (SELECT count(*) FROM found),
-                identity
+         SELECT place, writer, {names}, lengths, (SELECT count(*) FROM found), identity
          FROM summed
-         WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
-         ORDER BY place",
-        row_size_sql("pg_column_size"),
-        row_size_sql("octet_length"),
+         LIMIT (SELECT rank - 1 FROM summed WHERE total > {max_page_bytes} AND rank > 1 LIMIT 1)"
     )
 }

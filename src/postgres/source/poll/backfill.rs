@@ -214,6 +214,7 @@ impl Poller {
             ..cursor
         });
 
+        self.tables.entry(oid).on_page_read(&page);
         let copies = self.tables.entry(oid).copies_to_omit();
         self.feed.dispatch(session, table, page.rows, copies).await?;
         self.backfills.next_rows.by_time.on_page_sent();

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use tokio_postgres::SimpleQueryRow;
 
 use super::locations::{Location, MAX_LISTED_ROWS, SortedRows, locations_sql};
-use crate::postgres::client::Limits;
+use crate::postgres::client::{Limits, QuerySetting};
 use crate::postgres::table::OrderTime;
 use crate::postgres::table::page::{RowPage, select_rows_sql};
 use crate::primitives::failure::Failure;
@@ -138,7 +138,8 @@ impl RowsByTime<'_> {
             rows.push_back(TimeListRow::parse(row).ok_or_else(unexpected)?);
             Ok(())
         };
-        session.for_each_text_row(&error_context, Limits::SCAN, &sql, add_row).await?;
+        let limits = Limits::SCAN.with(QuerySetting::PageMemory);
+        session.for_each_text_row(&error_context, limits, &sql, add_row).await?;
         let is_complete = rows.len() < MAX_LISTED_ROWS;
         Ok(TimeList { query_id: self.query_id(), after, rows, is_complete, read_count: 0 })
     }

@@ -184,8 +184,9 @@ impl SortedRows<'_> {
         // is taken for the second one's result.
         let mut checks = Vec::new();
         let error_context = format!("finding the rows to backfill in `{}`", table.name);
+        let limits = Limits::SCAN.with(QuerySetting::PageMemory);
         session
-            .for_each_text_row(&error_context, Limits::SCAN, &sql, |row| {
+            .for_each_text_row(&error_context, limits, &sql, |row| {
                 match parse_listed_row(row.get(0), row.get(1)) {
                     Some(listed) => rows.push_back(listed),
                     None => {

@@ -1,5 +1,5 @@
-//! Holds what the poller remembers about each table during one session: its cursor, its copies and
-//! its failures.
+//! Holds what the poller remembers about each table during one session: its cursor, the size of its
+//! rows, its copies and its failures.
 //!
 //! The module does no I/O. Each read changes the table's health as follows:
 //!
@@ -19,7 +19,8 @@ use super::round::ReadCursor;
 use crate::postgres::client::LOCK_NOT_AVAILABLE;
 use crate::postgres::state::{Repair, State};
 use crate::postgres::store::parked::CopyFilter;
-use crate::postgres::table::Catalog;
+use crate::postgres::table::page::RowPage;
+use crate::postgres::table::{Catalog, PageSizer};
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::sabotage::{self, Fault};
@@ -40,6 +41,7 @@ pub(super) struct PolledTable {
     /// Where an unfinished read continues. The stored state is not enough: it has only the cursor
     /// of the latest read, and none for a table that was suspended during a round.
     cursor: Option<ReadCursor>,
+    sizer: PageSizer,
     copies: StoredCopies,
     health: TableHealth,
 }
@@ -135,6 +137,16 @@ impl PolledTables {
 }
 
 impl PolledTable {
+    /// Returns how many rows the next page should have within these limits.
+    pub(super) fn next_page_rows(&self, max_rows: usize, max_bytes: usize) -> usize {
+        self.sizer.next_rows(max_rows, max_bytes)
+    }
+
+    pub(super) fn on_page_read(&mut self, page: &RowPage) {
+        let bytes = page.rows.iter().map(|row| row.event.tuple.full_size()).sum();
+        self.sizer.on_page(page.rows.len(), bytes);
+    }
+
     /// Records the cursor after a page. `next` is `None` after the last page of a read.
     pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
         self.cursor = next;

@@ -107,11 +107,11 @@ async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
     sql.run(&format!(
         "CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, type text, payload text, processed_at timestamptz)
              WITH (autovacuum_enabled = off);
-         INSERT INTO outbox SELECT n, 'order', 'a', 't', repeat('x', 200) FROM generate_series(1, 30000) AS n;
-         ALTER ROLE {role} SET temp_file_limit = 0; ALTER ROLE {role} SET work_mem = '2MB'"
+         INSERT INTO outbox SELECT n, 'order', 'a', 't', repeat('x', 1850) FROM generate_series(1, 40000) AS n;
+         ALTER ROLE {role} SET temp_file_limit = 0"
     ))
     .await;
-    // The window limits a page to 500 rows, which can be sorted within `work_mem`.
+    // The backlog exceeds the memory in which a page's query may sort.
     let settings = Settings::stdout(&database)
         .with("source.postgres.mode", "table")
         .with("source.postgres.window.events", 500);

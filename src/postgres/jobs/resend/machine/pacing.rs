@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::interface::ResendLimits;
+use crate::postgres::table::PageSizer;
 
 /// The size limit of a page. At most two pages are in flight.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
@@ -41,8 +42,7 @@ pub(super) struct Pacing {
     depth: usize,
     /// How many requests the destination takes in parallel.
     concurrency: usize,
-    /// How many rows are expected to fit into a page.
-    page_rows: usize,
+    sizer: PageSizer,
     events_in_flight: usize,
     bytes_in_flight: usize,
     /// When the rate limit allows the next page.
@@ -91,7 +91,7 @@ impl Pacing {
             max_events: (limits.window_events / 2).clamp(1, 2 * MAX_PAGE_EVENTS),
             depth: INITIAL_DEPTH,
             concurrency: DEFAULT_CONCURRENCY,
-            page_rows: MAX_PAGE_EVENTS,
+            sizer: PageSizer::default(),
             events_in_flight: 0,
             bytes_in_flight: 0,
             rate_due: now,
@@ -119,7 +119,8 @@ impl Pacing {
     /// Returns the limits for the next page. They allow no events while more than one page's worth
     /// of bytes is in flight.
     pub(super) fn budget(&self, now: Instant) -> PageBudget {
-        let room = self.max_events.saturating_sub(self.events_in_flight).min(self.page_rows);
+        let page_rows = self.sizer.next_rows(MAX_PAGE_EVENTS, MAX_PAGE_BYTES);
+        let room = self.max_events.saturating_sub(self.events_in_flight).min(page_rows);
         let rate_per_page = (self.rate() / PAGES_PER_SECOND).max(1);
         let paced =
             self.max_paced_events().saturating_sub(self.events_in_flight).min(rate_per_page);
@@ -137,12 +138,10 @@ impl Pacing {
         (self.depth + MIN_DEPTH * self.concurrency).min(self.max_events)
     }
 
-    /// Records that `read` of the `wanted` rows fit into a page, and that `paced` of them count
-    /// against the rate limit.
-    pub(super) fn on_read(&mut self, read: usize, wanted: usize, paced: usize, now: Instant) {
-        // `page_rows` drops to the number of rows that fit, and doubles if all of them did.
-        self.page_rows =
-            if read < wanted { read.max(1) } else { (self.page_rows * 2).min(MAX_PAGE_EVENTS) };
+    /// Records that a page held `rows` rows with a total size of `bytes`, and that `paced` of them
+    /// count against the rate limit.
+    pub(super) fn on_read(&mut self, rows: usize, bytes: usize, paced: usize, now: Instant) {
+        self.sizer.on_page(rows, bytes);
         self.last_read_at = now;
         if let Some(rate) = self.rate {
             let rate = u32::try_from(rate).unwrap_or(u32::MAX);
@@ -168,5 +167,23 @@ impl Pacing {
         let depth = if latency > TARGET_LATENCY { self.depth - 1 } else { self.depth + 1 };
         self.depth = depth.min(self.max_events).max(MIN_DEPTH);
         self.concurrency = concurrency.unwrap_or(DEFAULT_CONCURRENCY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budget_follows_the_size_of_the_rows() {
+        let now = Instant::now();
+        let limits = ResendLimits { window_events: 10_000, max_rate: None };
+        let mut pacing = Pacing::new(None, limits, now);
+        assert_eq!(pacing.budget(now).total, MAX_PAGE_EVENTS);
+
+        pacing.on_read(2, 2 * 200_000, 0, now);
+        assert_eq!(pacing.budget(now).total, 4);
+        pacing.on_read(4, 4 * 300, 0, now);
+        assert_eq!(pacing.budget(now).total, MAX_PAGE_EVENTS);
     }
 }
