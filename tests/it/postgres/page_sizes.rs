@@ -81,10 +81,12 @@ async fn a_round_delivers_all_rows_that_share_an_order_value(server: Server) {
 async fn create_outbox(server: Server, polling_column: &str) -> Database {
     let database = Database::create(server, "pages").await;
     let role = database.name();
+    // Parallel workers would each get their own memory, and so hide a sort that is too large.
     let create = format!(
         "CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text DEFAULT 'order', aggregate_id text DEFAULT 'a',
                               type text DEFAULT 't', payload jsonb, seq bigserial, {polling_column});
-         ALTER ROLE {role} SET temp_file_limit = 0; ALTER ROLE {role} SET work_mem = '4MB'"
+         ALTER ROLE {role} SET temp_file_limit = 0; ALTER ROLE {role} SET work_mem = '4MB';
+         ALTER ROLE {role} SET max_parallel_workers_per_gather = 0"
     );
     database.sql().run(&create).await;
     database
