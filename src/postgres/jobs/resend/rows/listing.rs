@@ -142,7 +142,7 @@ impl ResendTable {
         };
         // The server cannot estimate how many keys match. If it expected a single one, it could
         // choose to scan the table once for each.
-        let limits = SEARCH_LIMITS.with(QuerySetting::NoNestedLoop);
+        let limits = SEARCH_LIMITS.with(QuerySetting::NoNestedLoop).with(QuerySetting::PageMemory);
         session.for_each_text_row(&operation, limits, sql, on_row).await?;
         if row_count >= MAX_ROWS {
             list.cut_off();
