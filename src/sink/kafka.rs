@@ -75,6 +75,7 @@
 //! | `settings` | The map of a topic's or broker's configuration entries |
 //! | `shared` | The state that all of the sink's threads use |
 //! | `size`, `size_settings` | Predicting whether an event is too large, and the topic settings that decide it |
+//! | `sleepers` | Waking the threads that sleep until they have work, or their sink is gone |
 //! | `slow_path` | How large requests may be, so that they cross a slow path to a broker in time |
 //! | `sockets` | The producers' sockets, which discard their unsent requests when they close |
 //! | `start` | Connecting the first producer, and spawning the driver |
@@ -123,6 +124,7 @@ mod settings;
 mod shared;
 mod size;
 pub mod size_settings;
+mod sleepers;
 mod slow_path;
 mod sockets;
 mod start;
@@ -366,6 +368,7 @@ impl SinkClient for KafkaSink {
             SessionNews::LatestRecords(records) => {
                 let own = records.iter().filter(|record| record.sink == self.shared.name);
                 *self.shared.receipted_records.lock() = own.cloned().collect();
+                self.shared.sleepers.wake();
             }
             // The closed topics are looked up without delay, and the broker judges the events that
             // exceed a topic's cached limits, because an operator may have raised those.

@@ -184,10 +184,19 @@ impl Mailbox {
         }
     }
 
-    /// Records whether the sink is connected to its broker. This adds no update, and does not wake
-    /// the relay.
+    /// Records whether the sink is connected to its broker. A change adds no update, but wakes the
+    /// relay.
     pub fn set_connected(&self, is_connected: bool) {
-        self.contents.is_connected.store(is_connected, Ordering::Relaxed);
+        let was_connected = self.contents.is_connected.swap(is_connected, Ordering::Relaxed);
+        if was_connected != is_connected {
+            self.wake_relay();
+        }
+    }
+
+    /// Wakes the relay for a change that has no update, such as one in the sink's diagnostics. An
+    /// idle relay would otherwise notice it only after seconds.
+    pub fn wake_relay(&self) {
+        self.contents.notify.notify_one();
     }
 
     pub fn is_connected(&self) -> bool {

@@ -40,6 +40,7 @@ impl Shared {
                             // If the sink had used a topic of this name before, that topic was
                             // deleted with its records. `on_created` notes the loss.
                             known.lock().on_created();
+                            self.sleepers.wake();
                         }
                         TopicLookup::Pending
                     }

@@ -26,8 +26,6 @@ use super::topic::Topics;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::sabotage;
 
-/// How often to check whether the sink still exists, and is connected to the cluster.
-const SINK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to read the settings, so that a lowered value or a new ACL needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const RETRY_BACKOFF: BackoffPolicy =
@@ -49,7 +47,9 @@ pub(super) fn spawn(shared: &Arc<Shared>, stated_expiry: Option<Duration>) -> io
         retries: 0,
         has_logged_advice: false,
     };
-    thread::Builder::new().name("kafka-expiry".to_owned()).spawn(move || reader.run())?;
+    let handle =
+        thread::Builder::new().name("kafka-expiry".to_owned()).spawn(move || reader.run())?;
+    shared.sleepers.add(handle.thread());
     Ok(())
 }
 
@@ -76,7 +76,10 @@ impl ExpiryReader {
     fn run(mut self) {
         let mut next_reading = Instant::now();
         while self.sink.strong_count() > 0 {
-            if Instant::now() >= next_reading && self.is_connected() {
+            let now = Instant::now();
+            if now < next_reading {
+                thread::park_timeout(next_reading - now);
+            } else if self.is_connected() {
                 let reading = self.read();
                 let Some(shared) = self.sink.upgrade() else { return };
                 let delay = match reading {
@@ -84,8 +87,10 @@ impl ExpiryReader {
                     None => self.on_missing_metadata(&shared),
                 };
                 next_reading = Instant::now() + delay;
+            } else {
+                // The sink wakes this thread when it connects.
+                thread::park_timeout(READ_INTERVAL);
             }
-            thread::park_timeout(SINK_CHECK_INTERVAL);
         }
     }
 

@@ -137,6 +137,11 @@ impl TopicHistory {
         self.has_loss_in_session
     }
 
+    /// Whether a loss awaits [`Self::take_new_loss`].
+    pub(super) fn has_new_loss(&self) -> bool {
+        self.has_new_loss
+    }
+
     /// Returns whether a loss was found since the last call.
     pub(super) fn take_new_loss(&mut self) -> bool {
         mem::take(&mut self.has_new_loss)

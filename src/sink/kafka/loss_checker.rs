@@ -23,8 +23,6 @@ use super::shared::Shared;
 use super::topic::{Topic, Topics};
 use crate::primitives::sabotage;
 
-/// How often to look for new receipts and losses, and whether the sink still exists.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two readings of the partitions' ends.
 const READING_INTERVAL: Duration = Duration::from_secs(20);
 /// The least that each partition adds to that time, which limits the load on the brokers.
@@ -46,7 +44,9 @@ struct Expectation {
 /// Starts the thread that checks the topics in `shared`. It ends once the sink is gone.
 pub(super) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
     let sink = Arc::downgrade(shared);
-    thread::Builder::new().name("kafka-losses".to_owned()).spawn(move || run(&sink))?;
+    let handle =
+        thread::Builder::new().name("kafka-losses".to_owned()).spawn(move || run(&sink))?;
+    shared.sleepers.add(handle.thread());
     Ok(())
 }
 
@@ -54,19 +54,24 @@ fn run(sink: &Weak<Shared>) {
     let mut next_reading = Instant::now() + READING_INTERVAL.min(sabotage::max_wait());
     let mut unanswered_readings = 0;
     while let Some(shared) = sink.upgrade() {
-        list_new_losses(&shared);
         let has_new_receipts = adopt_receipts(&shared);
         if has_new_receipts {
             next_reading = Instant::now();
         }
-        let is_due = Instant::now() >= next_reading && shared.mailbox.is_connected();
+        list_new_losses(&shared);
+        let is_connected = shared.mailbox.is_connected();
         drop(shared);
 
-        if is_due {
+        let now = Instant::now();
+        if now < next_reading {
+            thread::park_timeout(next_reading - now);
+        } else if is_connected {
             let interval = check_ends(sink, &mut unanswered_readings).unwrap_or(READING_INTERVAL);
             next_reading = Instant::now() + interval.min(sabotage::max_wait());
+        } else {
+            // The sink wakes this thread when it connects.
+            thread::park_timeout(READING_INTERVAL);
         }
-        thread::park_timeout(TICK_INTERVAL);
     }
 }
 
@@ -75,6 +80,7 @@ fn list_new_losses(shared: &Shared) {
         let has_new_loss = topic.lock().history.take_new_loss();
         if has_new_loss {
             shared.losses.add(&shared.name, &topic.name);
+            shared.mailbox.wake_relay();
         }
     }
 }

@@ -413,6 +413,10 @@ impl MonitorShell {
                 if topic.lock().usage == TopicUsage::Deleted {
                     self.next_retirement_check = now;
                 }
+                // No update tells the relay that it needs a new session for the new lanes.
+                if topic.lock().pending_count.is_some() {
+                    self.shared.mailbox.wake_relay();
+                }
             }
             Err(code) => {
                 // Record the attempt, because the topic's next lookup is scheduled from it.

@@ -226,7 +226,13 @@ impl ProducerContext for Callbacks {
             }
         };
 
-        topic.lock().on_acknowledged(partition as usize, offset);
+        let mut state = topic.lock();
+        state.on_acknowledged(partition as usize, offset);
+        let has_new_loss = state.history.has_new_loss();
+        drop(state);
+        if has_new_loss {
+            self.shared.sleepers.wake();
+        }
         failures::clear_suspects_up_to(&mut self.shared.suspects.lock(), id, lane);
 
         let outcome = match u64::try_from(offset) {

@@ -25,6 +25,7 @@ use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
 use super::losses::TopicLosses;
 use super::pipelining::ProducerExpiry;
+use super::sleepers::Sleepers;
 use super::throttle::ThrottleTimes;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
@@ -81,6 +82,9 @@ pub(super) struct Shared {
     /// The most relevant recent connection or authentication error, with the time at which it was
     /// reported.
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
+    /// The expiry reader and the loss checker. They are woken when the sink connects, learns its
+    /// cluster, gets receipts or finds a loss.
+    pub(super) sleepers: Sleepers,
 }
 
 impl Shared {
@@ -162,6 +166,7 @@ impl Shared {
         }
         if let Some(id) = client.fetch_cluster_id(Duration::ZERO) {
             self.cluster.get_or_init(|| ClusterIdentity::new(id, &self.error_context.brokers));
+            self.sleepers.wake();
         }
     }
 
@@ -171,6 +176,7 @@ impl Shared {
         if !self.mailbox.is_connected() {
             *self.client_failure.lock() = None;
             self.mailbox.set_connected(true);
+            self.sleepers.wake();
         }
     }
 

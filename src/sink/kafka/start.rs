@@ -26,6 +26,7 @@ use super::pool::Pool;
 use super::producer::Producer;
 use super::producers::Producers;
 use super::shared::Shared;
+use super::sleepers::Sleepers;
 use super::tails::IdHeaders;
 use super::{KafkaSink, TopicLosses, expiry_reader, loss_checker, merging, properties};
 use crate::config::{CreateTopics, KafkaConfig};
@@ -118,6 +119,7 @@ impl KafkaSink {
             is_throttled: AtomicBool::new(false),
             unconfirmed_age: Mutex::default(),
             client_failure: Mutex::default(),
+            sleepers: Sleepers::default(),
         });
 
         let shared_for_task = Arc::clone(&shared);

@@ -14,7 +14,7 @@ mod round;
 use std::collections::HashSet;
 use std::mem::{self, Discriminant};
 use std::sync::{Arc, Weak};
-use std::thread::{self, Thread};
+use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep_until};
 use self::round::Clients;
 use super::partition;
 use super::shared::Shared;
+use super::sleepers::Sleepers;
 use super::tails::{Discard, Finished, IdHeaders, Offer, ReadRequest, TailRead, Tails};
 use crate::primitives::sabotage;
 use crate::sink::{Lane, Lookup, SinkUpdate};
@@ -31,13 +32,10 @@ use crate::sink::{Lane, Lookup, SinkUpdate};
 /// How long the clients are kept after a round. A backlog can take hours to catch up.
 const CLIENT_IDLE_TIME: Duration = Duration::from_secs(5);
 
-/// How often an idle thread checks whether its session still needs it.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
 /// The tails of one session. Dropping this ends their reads.
 pub(super) struct TailReader {
     session: Arc<Session>,
-    thread: Option<Thread>,
+    has_thread: bool,
 }
 
 /// What the relay's thread shares with the reading thread and the timer, which refer to it weakly.
@@ -46,6 +44,8 @@ struct Session {
     tails: Mutex<Tails>,
     /// The kinds of reasons that were logged. Each is logged once, however many partitions it has.
     logged_reasons: Mutex<HashSet<Discriminant<Discard>>>,
+    /// The reading thread, once it has started.
+    sleepers: Sleepers,
 }
 
 /// A request, with the names by which Kafka knows its lane.
@@ -61,8 +61,9 @@ impl TailReader {
             shared: Arc::clone(shared),
             tails: Mutex::new(Tails::new(Arc::clone(id_headers))),
             logged_reasons: Mutex::default(),
+            sleepers: Sleepers::default(),
         };
-        Self { session: Arc::new(session), thread: None }
+        Self { session: Arc::new(session), has_thread: false }
     }
 
     /// Asks [`Tails::find`], and starts the read that it may have requested.
@@ -94,13 +95,16 @@ impl TailReader {
     }
 
     fn wake_thread(&mut self) {
-        if let Some(thread) = &self.thread {
-            thread.unpark();
+        if self.has_thread {
+            self.session.sleepers.wake();
             return;
         }
         let session = Arc::downgrade(&self.session);
         match thread::Builder::new().name("kafka-tails".to_owned()).spawn(move || run(&session)) {
-            Ok(handle) => self.thread = Some(handle.thread().clone()),
+            Ok(handle) => {
+                self.session.sleepers.add(handle.thread());
+                self.has_thread = true;
+            }
             Err(error) => {
                 let reason = Discard::Failed(format!("cannot start a thread: {error}"));
                 self.session.fail_all(&self.session.take_requests(), &reason);
@@ -118,10 +122,14 @@ fn run(weak_session: &Weak<Session>) {
         let wanted = session.take_requests();
         if wanted.is_empty() {
             drop(session);
-            if last_round.elapsed() >= CLIENT_IDLE_TIME {
+            let idle_time = last_round.elapsed();
+            if idle_clients.is_none() {
+                thread::park();
+            } else if idle_time < CLIENT_IDLE_TIME {
+                thread::park_timeout(CLIENT_IDLE_TIME - idle_time);
+            } else {
                 idle_clients = None;
             }
-            thread::park_timeout(IDLE_CHECK_INTERVAL);
             continue;
         }
 
