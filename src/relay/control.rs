@@ -12,10 +12,11 @@
 //! `pgoutbox parked list`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::parked::ParkedFilter;
@@ -157,6 +158,7 @@ pub struct PendingRequest {
 pub struct RequestSender {
     requests: mpsc::Sender<QueuedRequest>,
     retry_queries: mpsc::Sender<RetryQuery>,
+    retry_query_signal: Arc<Notify>,
 }
 
 /// The end of the channel from which the relay accepts requests.
@@ -164,6 +166,7 @@ pub struct RequestSender {
 pub struct RequestReceiver {
     requests: mpsc::Receiver<QueuedRequest>,
     retry_queries: mpsc::Receiver<RetryQuery>,
+    retry_query_signal: Arc<Notify>,
 }
 
 /// Asks when the events at `places` are retried. The query changes nothing, so it does not wait for
@@ -189,9 +192,18 @@ impl RequestSender {
     pub fn new() -> (Self, RequestReceiver) {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let (query_sender, query_receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let signal = Arc::new(Notify::new());
         (
-            Self { requests: sender, retry_queries: query_sender },
-            RequestReceiver { requests: receiver, retry_queries: query_receiver },
+            Self {
+                requests: sender,
+                retry_queries: query_sender,
+                retry_query_signal: Arc::clone(&signal),
+            },
+            RequestReceiver {
+                requests: receiver,
+                retry_queries: query_receiver,
+                retry_query_signal: signal,
+            },
         )
     }
 
@@ -204,6 +216,7 @@ impl RequestSender {
         {
             return RetryTimes::new();
         }
+        self.retry_query_signal.notify_one();
         let answer = timeout(RETRY_QUERY_TIMEOUT, answer_receiver).await;
         answer.ok().and_then(Result::ok).unwrap_or_default()
     }
@@ -260,6 +273,11 @@ impl RequestSender {
 }
 
 impl RequestReceiver {
+    /// Returns the signal that a query awaits [`Self::answer_retry_queries`].
+    pub(super) fn retry_query_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.retry_query_signal)
+    }
+
     /// Answers the calls of [`RequestSender::retry_times`] that are waiting now. `look_up` receives
     /// sorted places.
     pub fn answer_retry_queries(&mut self, look_up: impl Fn(&[Place]) -> RetryTimes) {

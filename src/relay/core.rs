@@ -133,7 +133,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 use crate::sink::SessionNews;
 
-/// The interval at which the driver must send [`Input::Tick`].
+/// The interval at which the driver must send [`Input::Tick`], unless the session is
+/// [quiet](Core::is_quiet).
 pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the timeouts of waiting events are checked while the window is more than half full.
 /// Otherwise, they are checked on each tick.
@@ -332,6 +333,21 @@ impl<'a> Core<'a> {
     /// were left for the next session to read, as by a lookahead.
     pub fn is_idle(&self) -> bool {
         self.redeliveries() == 0 && !self.intake.has_left_changes()
+    }
+
+    /// Returns whether the core has no work in progress. If its status is quiet too, it needs no
+    /// tick until another input arrives or the source's health changes.
+    pub fn is_quiet(&self) -> bool {
+        self.is_running()
+            && self.is_idle()
+            && !self.in_transaction()
+            && !self.awaits_barrier()
+            && self.cx.receipts.is_idle()
+            && !self.parker.has_request()
+            && !self.parker.has_pending_writes(&self.cx)
+            // A client may still have events that were skipped, or are from an earlier session.
+            // Those must be aborted when the ownership expires.
+            && self.cx.pipeline.dispatch.sinks().all(dispatch::SinkDispatcher::is_drained)
     }
 
     /// Returns whether a confirmation waits only for its barrier, that is, for the write that

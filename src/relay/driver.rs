@@ -3,23 +3,26 @@
 //!
 //! The supervisor creates a [`Driver`] for each stream that it opens. Every delivery decision is
 //! left to the core. `handover` empties the sinks' clients before another instance gets the stream.
+//! `ticker` omits the ticks of a session in which nothing happens.
 
 pub(super) mod handover;
 #[cfg(test)]
 mod tests;
+mod ticker;
 
 use std::iter;
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use self::handover::{REOPEN_PATIENCE, recall_and_wait, recall_if_slow};
+use self::ticker::Ticker;
 use super::backend::{SettledProgress, Stream};
 use super::control::{ParkedAnswer, RequestReceiver};
-use super::core::{Core, Effects, Input, Now, Pipeline, SessionEnd, TICK_INTERVAL};
+use super::core::{Core, Effects, Input, Now, Pipeline, SessionEnd};
 use super::instances::{InstanceChannel, MadeWay};
 use super::pause::{PauseChannel, Pauses};
 use super::resend::Resender;
@@ -98,6 +101,8 @@ pub(super) struct Driver<'a, S> {
     /// The channel on which to send the core's answer to the operator's request in progress, if
     /// there is one.
     requester: Option<oneshot::Sender<Result<ParkedAnswer, Failure>>>,
+    /// Whether the last published status shows nothing that waits or could expire.
+    is_status_quiet: bool,
 }
 
 impl<'a, S: Source> Driver<'a, S> {
@@ -125,6 +130,7 @@ impl<'a, S: Source> Driver<'a, S> {
             store,
             resender,
             requester: None,
+            is_status_quiet: false,
         }
     }
 
@@ -158,11 +164,13 @@ impl<'a, S: Source> Driver<'a, S> {
 
     /// Feeds the core with inputs until it ends the session.
     async fn run_core(&mut self) -> SessionEnd {
-        let mut tick = interval(TICK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = Ticker::new();
+        let retry_queries = self.channels.requests.retry_query_signal();
+        let RelayChannels { instances, publisher, .. } = self.channels;
         loop {
             sabotage::panic_if_requested("relay_driver");
             let wake_at = self.effects.wake_at;
+            let is_suspended = ticker.is_suspended();
             // The branches are in order of priority: inputs that free memory come before those that
             // take it. `is_connected` means that the session has not lost its source.
             // The core accepts a stop only once, requests one at a time, and batches
@@ -182,12 +190,20 @@ impl<'a, S: Source> Driver<'a, S> {
                     self.requester = Some(pending.answer);
                     self.step(Input::Request(pending.request));
                 }
-                _ = tick.tick() => self.tick().await,
+                () = ticker.tick() => {
+                    self.tick().await;
+                    if self.is_status_quiet && self.core.is_quiet() && self.effects.end.is_none() {
+                        ticker.suspend();
+                        continue;
+                    }
+                }
                 batch = self.batches.recv(), if self.core.accepts_batch() => match batch {
                     Some(batch) => self.step_with_batches(batch).await,
                     None => self.source_ended().await,
                 },
+                () = wait_for_news(&self.source, &self.pauses, &retry_queries, instances, publisher), if is_suspended => {}
             }
+            ticker.resume();
             if let Some(end) = self.effects.end.take() {
                 return end;
             }
@@ -310,6 +326,7 @@ impl<'a, S: Source> Driver<'a, S> {
         }
 
         if let Some(snapshot) = effects.status.take() {
+            self.is_status_quiet = snapshot.is_quiet();
             self.channels.instances.observe_sinks(&snapshot.sinks, &snapshot.paused);
             self.channels.publisher.update(|status| snapshot.apply_to(status));
         }
@@ -414,5 +431,26 @@ impl<'a, S: Source> Driver<'a, S> {
                 else => return,
             }
         }
+    }
+}
+
+/// Waits until a tick may have work that no input of the core announces. Safe to cancel.
+async fn wait_for_news(
+    source: &impl Source,
+    pauses: &watch::Receiver<Pauses>,
+    retry_queries: &Notify,
+    instances: &InstanceChannel,
+    publisher: &Publisher,
+) {
+    // The driver's own receiver must still show the change to the tick.
+    let mut pauses = pauses.clone();
+    tokio::select! {
+        () = source.wait_for_health_change() => {}
+        _ = pauses.changed() => {}
+        () = retry_queries.notified() => {}
+        // Other instances read this one's report, which follows the published status.
+        () = instances.wait_for_others() => {}
+        // The web UI shows the statistics that each tick computes.
+        () = publisher.journal().wait_until_watched() => {}
     }
 }

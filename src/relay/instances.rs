@@ -50,7 +50,7 @@ pub struct InstanceChannel {
 
 /// The content of an [`InstanceChannel`]. It is one value, so that the fitness never lags behind
 /// what it follows from.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct InstanceView {
     ownership: Ownership,
     /// The names of the sinks that accept no events, and are not paused.
@@ -69,20 +69,22 @@ pub(super) struct InstanceView {
 
 impl InstanceChannel {
     /// Applies `change`, reassesses the fitness, and wakes the subscribers if anything differs.
+    /// `change` returns whether it has changed a field other than the fitness tracker.
     ///
-    /// The fitness also changes with time. It needs no timer of its own, because the sinks and the
-    /// roster are reported regularly.
-    fn update(&self, change: impl FnOnce(&mut InstanceView)) {
+    /// The fitness also changes with time, but only in comparison with other instances. It needs no
+    /// timer of its own, because the sinks and the roster are then reported regularly.
+    fn update(&self, change: impl FnOnce(&mut InstanceView) -> bool) {
         self.view.send_if_modified(|view| {
-            let before = view.clone();
-            change(view);
+            // The tracker of a healthy instance has nothing on the heap to copy.
+            let tracker_before = view.fitness_tracker.clone();
+            let has_changed = change(view);
             view.fitness_tracker.observe(Observation {
                 others: &view.roster.others,
                 ownership: &view.ownership,
                 down_sinks: &view.down_sinks,
                 now: Instant::now(),
             });
-            *view != before
+            has_changed || view.fitness_tracker != tracker_before
         });
     }
 
@@ -117,23 +119,24 @@ impl InstanceChannel {
     /// Sets [`InstanceEntry::state`] and [`InstanceEntry::report`].
     pub fn describe(&self, state: InstanceState, report: Option<Value>) {
         self.update(|view| {
-            view.description.state = state;
-            view.description.report = report;
+            let is_new_state = assign(&mut view.description.state, state);
+            let is_new_report = assign(&mut view.description.report, report);
+            is_new_state || is_new_report
         });
     }
 
     pub(super) fn set_config_digest(&self, digest: String) {
-        self.update(|view| view.description.config_digest = digest);
+        self.update(|view| assign(&mut view.description.config_digest, digest));
     }
 
     /// Sets [`InstanceEntry::made_way`].
     pub(super) fn set_made_way(&self, made_way: Option<MadeWay>) {
-        self.update(|view| view.description.made_way = made_way);
+        self.update(|view| assign(&mut view.description.made_way, made_way));
     }
 
     /// Records that the backend is about to store this instance's entry.
     pub fn note_stored_entry(&self) {
-        self.update(|view| view.may_have_stored_entry = true);
+        self.update(|view| assign(&mut view.may_have_stored_entry, true));
     }
 
     pub fn may_have_stored_entry(&self) -> bool {
@@ -141,7 +144,7 @@ impl InstanceChannel {
     }
 
     pub(super) fn set_kept_lease(&self, is_kept: bool) {
-        self.update(|view| view.has_kept_lease = is_kept);
+        self.update(|view| assign(&mut view.has_kept_lease, is_kept));
     }
 
     pub fn has_kept_lease(&self) -> bool {
@@ -153,7 +156,7 @@ impl InstanceChannel {
     }
 
     pub(super) fn set_ownership(&self, ownership: Ownership) {
-        self.update(|view| view.ownership = ownership);
+        self.update(|view| assign(&mut view.ownership, ownership));
     }
 
     /// Creates the channel of an instance that has this `ownership`.
@@ -173,12 +176,16 @@ impl InstanceChannel {
     pub(super) fn observe_sinks(&self, sinks: &[SinkStatus], pauses: &[PausedSink]) {
         let is_paused = |sink: &SinkStatus| pauses.iter().any(|pause| pause.sink == sink.name);
         let down = sinks.iter().filter(|sink| sink.outage().is_some() && !is_paused(sink));
-        self.update(|view| view.down_sinks = down.map(|sink| sink.name.clone()).collect());
+        let names = down.map(|sink| sink.name.clone()).collect();
+        self.update(|view| assign(&mut view.down_sinks, names));
     }
 
     /// Records the result of a sink test.
     pub(super) fn record_test(&self, faults: Vec<TestedFault>) {
-        self.update(|view| view.fitness_tracker.record_test(faults));
+        self.update(|view| {
+            view.fitness_tracker.record_test(faults);
+            false
+        });
     }
 
     pub fn fitness_tracker(&self) -> FitnessTracker {
@@ -202,19 +209,27 @@ impl InstanceChannel {
         self.update(|view| {
             // The server keeps a dead instance's connection until it times out.
             stored.is_stream_held &= view.ownership != Ownership::Obstructed;
-            view.roster.update(stored, Instant::now());
+            let mut roster = view.roster.clone();
+            roster.update(stored, Instant::now());
+            assign(&mut view.roster, roster)
         });
     }
 
     /// Records that the entries cannot be read.
     pub fn mark_roster_outdated(&self) {
-        self.update(|view| view.roster.is_current = false);
+        self.update(|view| assign(&mut view.roster.is_current, false));
     }
 
     /// Waits until the roster shows that another instance is active.
     pub async fn wait_for_other_active(&self) {
         // The wait cannot fail, because `self` keeps the sender alive.
         drop(self.subscribe().wait_for(|view| view.roster.active().is_some()).await);
+    }
+
+    /// Waits until the roster lists another instance.
+    pub(super) async fn wait_for_others(&self) {
+        // The wait cannot fail, because `self` keeps the sender alive.
+        drop(self.subscribe().wait_for(|view| !view.roster.others.is_empty()).await);
     }
 
     /// Whether this instance should wait before it takes an unowned stream, because another
@@ -231,6 +246,13 @@ impl InstanceChannel {
         let others = roster.is_current.then_some(&roster.others)?;
         fitness_tracker.reason_to_make_way(&description.config_digest, others, Instant::now())
     }
+}
+
+/// Stores `value` in `field`, and returns whether that has changed it.
+fn assign<T: PartialEq>(field: &mut T, value: T) -> bool {
+    let has_changed = *field != value;
+    *field = value;
+    has_changed
 }
 
 #[cfg(test)]
@@ -266,5 +288,24 @@ mod tests {
         instances.set_ownership(Ownership::Owner);
         assert!(changes.has_changed().unwrap());
         assert!(instances.own_entry().is_active);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_wakes_the_subscribers_only_the_first_time() {
+        let reports: [fn(&InstanceChannel); 4] = [
+            |it| it.describe(InstanceState::default(), Some(Value::from(1))),
+            |it| it.update_roster(StoredRoster::default()),
+            |it| it.record_test(vec![TestedFault::default()]),
+            |it| it.set_kept_lease(true),
+        ];
+        for report in reports {
+            let instances = InstanceChannel::default();
+            let mut changes = instances.subscribe();
+            report(&instances);
+            assert!(changes.has_changed().unwrap());
+            changes.mark_unchanged();
+            report(&instances);
+            assert!(!changes.has_changed().unwrap());
+        }
     }
 }

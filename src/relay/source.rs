@@ -72,8 +72,8 @@ pub struct Health {
     /// A lasting failure to read or write the stored state. The source keeps reading unless
     /// `stall` is set too.
     pub state_error: Option<Failure>,
-    /// The loop count of the source's reader, for the liveness check. It rises several times a
-    /// second, even when idle.
+    /// The loop count of the source's reader, for the liveness check. It rises at least about
+    /// once a second, even when idle.
     pub reader_iterations: u64,
     /// Whether the source needs a new session, because a backfill starts or ends, or the stored
     /// state was migrated.
@@ -105,6 +105,11 @@ pub trait Source {
     fn confirm(&self, position: Position);
 
     fn health(&self) -> Health;
+
+    /// Waits until [`Source::health`] may differ from its last result, apart from
+    /// `reader_iterations`. A quiet session omits its ticks meanwhile. A source that cannot tell
+    /// returns immediately. Safe to cancel.
+    async fn wait_for_health_change(&self) {}
 
     /// Returns the deadline after which another process may own the stream, so that the core must
     /// stop sending. `None` means that there is no deadline. The type [`Now`] here represents that

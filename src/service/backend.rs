@@ -181,6 +181,10 @@ impl Source for AnySource {
         either!(self, source => source.health())
     }
 
+    async fn wait_for_health_change(&self) {
+        either!(self, source => source.wait_for_health_change().await);
+    }
+
     /// Returns the deadline after which another process may own the stream, if there is one.
     /// Despite its name, a [`Now`] can be a time in the future.
     fn owned_until(&self) -> Option<Now> {

@@ -45,6 +45,15 @@ impl Source for PostgresSource {
         Health { needs_reopen: health.needs_reopen || uncompared.has_recovered(), ..health }
     }
 
+    async fn wait_for_health_change(&self) {
+        // The recovery of an uncompared table is not announced, nor is the health of a poller.
+        if let Self::Wal(wal, uncompared) = self
+            && uncompared.failures.is_empty()
+        {
+            wal.wait_for_health_change().await;
+        }
+    }
+
     fn owned_until(&self) -> Option<Now> {
         match self {
             Self::Wal(wal, _) => wal.owned_until(),

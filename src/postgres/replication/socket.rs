@@ -3,10 +3,12 @@
 //! Reads are [paced](super::pacing). Pacing happens below TLS, where each read is one system call.
 
 use std::io::{self, Read, Write};
+use std::os::fd::BorrowedFd;
 use std::thread;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -92,6 +94,24 @@ impl Socket {
         self.stream.set_read_timeout(Some(timeout.max(Duration::from_micros(1))))
     }
 
+    /// Waits up to `timeout` until this socket or `interrupt` is readable. Returns whether the
+    /// socket is, which includes an error and the end of the stream.
+    pub(super) fn wait_for_data(
+        &self,
+        interrupt: BorrowedFd<'_>,
+        timeout: Duration,
+    ) -> io::Result<bool> {
+        let mut polled =
+            [PollFd::new(&self.stream, PollFlags::IN), PollFd::new(&interrupt, PollFlags::IN)];
+        let timeout = Timespec::try_from(timeout).unwrap_or_default();
+        match poll(&mut polled, Some(&timeout)) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let [socket, _] = polled;
+        Ok(!socket.revents().is_empty())
+    }
+
     /// Whether the server has closed its end, even if unread data remains. This does not block, and
     /// is the only way to notice a closed connection while the relay is not reading.
     pub(super) fn is_closed(&self) -> io::Result<bool> {
@@ -168,6 +188,7 @@ impl Write for Transport {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsFd as _;
     use std::os::unix::net::UnixStream;
 
     use super::*;
@@ -179,6 +200,20 @@ mod tests {
         let socket = Socket::new(client.into()).unwrap();
         socket.set_read_timeout(Duration::from_nanos(1)).unwrap();
         assert!(socket.stream.read_timeout().unwrap().is_some());
+    }
+
+    #[test]
+    fn a_wait_ends_with_an_interrupt_or_a_closed_connection() {
+        let (client, server) = UnixStream::pair().unwrap();
+        let socket = Socket::new(client.into()).unwrap();
+        let (mut interrupt, mut interrupter) = UnixStream::pair().unwrap();
+        let forever = Duration::from_secs(3600);
+
+        interrupter.write_all(b"!").unwrap();
+        assert!(!socket.wait_for_data(interrupt.as_fd(), forever).unwrap());
+        interrupt.read_exact(&mut [0]).unwrap();
+        drop(server);
+        assert!(socket.wait_for_data(interrupt.as_fd(), forever).unwrap());
     }
 
     #[test]

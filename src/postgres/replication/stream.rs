@@ -10,6 +10,7 @@
 mod oversized;
 
 use std::io::{Read, Write};
+use std::os::fd::BorrowedFd;
 use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
@@ -109,6 +110,20 @@ impl Stream {
             .socket
             .is_closed()
             .map_err(|error| connection_failure(READ_ERROR_CONTEXT, error))
+    }
+
+    /// Waits up to `timeout` for data, or until `interrupt` is readable. Returns whether there is
+    /// something to read. Call this only after [`FillOutcome::TimedOut`], because it does not see
+    /// data that TLS has buffered.
+    pub fn wait_for_data(
+        &mut self,
+        interrupt: BorrowedFd<'_>,
+        timeout: Duration,
+    ) -> Result<bool, Failure> {
+        // The first data after a silence must be read without a pause.
+        self.set_pacing_mode(PacingMode::Immediate);
+        let waited = self.transport.socket.wait_for_data(interrupt, timeout);
+        waited.map_err(|error| connection_failure(READ_ERROR_CONTEXT, error))
     }
 
     /// Sets how the socket pauses before a read to let data accumulate.

@@ -40,6 +40,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -172,6 +173,8 @@ pub struct Wal {
     subscription: Arc<Subscription>,
     server: Identity,
     link: Arc<Link>,
+    /// Remembers which of the guard's permits [`Wal::health`] has last reported.
+    permit: Mutex<watch::Receiver<Arc<Permit>>>,
     /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after
     /// [`Wal::close`].
     tasks: JoinSet<()>,
@@ -274,6 +277,7 @@ impl Wal {
             start,
             subscription,
             server,
+            permit: Mutex::new(link.permit.subscribe()),
             link,
             tasks: JoinSet::new(),
             _snapshot_task: snapshot_task,
@@ -342,7 +346,7 @@ impl Wal {
     /// Returns the source's status for the core, from the guard's latest permit and the reader's
     /// latest progress.
     pub fn health(&self) -> Health {
-        let permit = Arc::clone(&self.link.permit.borrow());
+        let permit = Arc::clone(&self.permit.lock().borrow_and_update());
         let is_server_silent =
             self.contact_deadline().is_some_and(|deadline| Instant::now() >= deadline);
         let silence = is_server_silent.then(|| {
@@ -366,6 +370,21 @@ impl Wal {
             needs_reopen: permit.reopen.is_some(),
             is_exhausted: permit.is_exhausted(&reader_progress),
             reader_iterations: self.link.reader_iterations.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Waits until [`Wal::health`] may have changed: the guard has issued a permit, or the reader
+    /// is awake. The reader wakes before the server's silence can count as a stall.
+    pub async fn wait_for_health_change(&self) {
+        let mut permit = self.permit.lock().clone();
+        let mut is_reader_asleep = self.link.is_reader_asleep.subscribe();
+        if !*is_reader_asleep.borrow_and_update() {
+            return;
+        }
+        // Neither wait can fail, because `link` holds the senders.
+        tokio::select! {
+            _ = permit.changed() => {}
+            _ = is_reader_asleep.changed() => {}
         }
     }
 

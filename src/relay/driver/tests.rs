@@ -1,5 +1,6 @@
 //! Tests that a session's end leaves no event in a sink's client that could arrive after later ones
-//! of its key. The clock is paused, and each test decides when the sink's recall ends.
+//! of its key, and that a quiet session omits its ticks without reacting later. The clock is
+//! paused, and each test decides when the sink's recall ends.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::handover::{RECALL_TIMEOUT, REOPEN_PATIENCE};
+use super::ticker::MAX_SUSPENSION;
 use super::{Driver, RelayChannels, SessionOutcome};
 use crate::config::Config;
 use crate::outbox::Position;
@@ -17,8 +19,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::relay::backend::{Storage, Stream};
 use crate::relay::control::RequestSender;
-use crate::relay::core::{Dispatch, Pipeline};
-use crate::relay::pause::PauseChannel;
+use crate::relay::core::{Dispatch, Pipeline, TICK_INTERVAL};
+use crate::relay::pause::{PauseChannel, Pauses};
 use crate::relay::source::{Health, Source};
 use crate::relay::status::liveness::Liveness;
 use crate::relay::{LastingState, StopRequest, StopSignal};
@@ -49,6 +51,11 @@ struct Peer {
     scenario: Scenario,
     mailbox: Mailbox,
     calls: Arc<Mutex<Vec<Call>>>,
+    /// How often the source's health was read, which each tick does once.
+    ticks: Arc<Mutex<u64>>,
+    health_change: Arc<Notify>,
+    sink_updates: Arc<Notify>,
+    pauses: PauseChannel,
 }
 
 impl SinkClient for Peer {
@@ -79,7 +86,12 @@ impl Source for Peer {
     fn confirm(&self, _: Position) {}
 
     fn health(&self) -> Health {
+        *self.ticks.lock() += 1;
         Health { needs_reopen: self.scenario.needs_reopen, ..Health::default() }
+    }
+
+    async fn wait_for_health_change(&self) {
+        self.health_change.notified().await;
     }
 
     async fn wait_for_server_shutdown(&self, _: Duration) -> Failure {
@@ -110,7 +122,9 @@ impl Source for Peer {
 
 impl Peer {
     fn new(scenario: Scenario) -> Self {
-        let peer = Self { scenario, ..Self::default() };
+        let sink_updates = Arc::new(Notify::new());
+        let mailbox = Mailbox::new(Arc::clone(&sink_updates));
+        let peer = Self { scenario, mailbox, sink_updates, ..Self::default() };
         peer.mailbox.set_connected(true);
         peer
     }
@@ -142,12 +156,12 @@ routes: [{sink: out, topic: orders}]";
         stop_sender.send_replace(self.scenario.stop);
         let (_request_sender, mut requests) = RequestSender::new();
         let channels = RelayChannels {
-            sink_updates: &Notify::new(),
+            sink_updates: &self.sink_updates,
             requests: &mut requests,
             stop: &mut stop,
             publisher: &lasting.publisher,
             liveness: &Liveness::new(),
-            pause_channel: &PauseChannel::default(),
+            pause_channel: &self.pauses,
             instances: &lasting.instances,
         };
         let (_batch_sender, batches) = mpsc::channel(1);
@@ -219,4 +233,31 @@ async fn a_reopening_recalls_its_events_before_their_keys_move_to_new_lanes() {
     dispatch.apply_new_lanes();
     assert_eq!(peer.calls(), [Call::ReleaseStream, ABORT, Call::AdoptLanes]);
     assert!(!peer.mailbox.admit(), "a new lane could overtake the former one");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_session_ticks_only_for_its_heartbeat() {
+    let peer = Peer::new(Scenario::default());
+    let running = timeout(MAX_SUSPENSION * 3 + TICK_INTERVAL, Box::pin(peer.run_session()));
+    assert!(running.await.is_err());
+    assert_eq!(*peer.ticks.lock(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_session_notices_a_change_within_one_tick() {
+    let changes: [fn(&Peer); 3] = [
+        |peer| peer.health_change.notify_one(),
+        |peer| peer.mailbox.set_connected(false),
+        |peer| peer.pauses.set(Pauses { revision: 1, ..Pauses::default() }),
+    ];
+    for change in changes {
+        let peer = Peer::new(Scenario::default());
+        let mut session = Box::pin(peer.run_session());
+        assert!(timeout(Duration::from_millis(1100), &mut session).await.is_err());
+        assert_eq!(*peer.ticks.lock(), 1);
+
+        change(&peer);
+        assert!(timeout(TICK_INTERVAL, &mut session).await.is_err());
+        assert_eq!(*peer.ticks.lock(), 2);
+    }
 }

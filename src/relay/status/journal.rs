@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use self::hour::HourHistory;
 pub use self::hour::HourPoint;
@@ -124,6 +125,8 @@ struct JournalState {
     next_number: AtomicU64,
     /// When the web UI last polled.
     last_poll_micros: AtomicI64,
+    /// Wakes the driver when the web UI polls.
+    ui_poll: Notify,
     /// Whether sampled events include the start of their payload.
     keeps_payloads: AtomicBool,
     /// The routes that have `omit`, whose members a sampled payload must not show.
@@ -147,6 +150,7 @@ impl Default for Journal {
         Self(Arc::new(JournalState {
             next_number: AtomicU64::new(first_number),
             last_poll_micros: AtomicI64::new(0),
+            ui_poll: Notify::new(),
             keeps_payloads: AtomicBool::new(false),
             omitting_routes: Mutex::default(),
             delivered: EventSample::default(),
@@ -247,6 +251,14 @@ impl Journal {
     pub fn on_ui_poll(&self) {
         self.0.last_poll_micros.store(Timestamp::now().as_micros(), Ordering::Relaxed);
         self.refill_quota(seen::QUOTA_PER_UI_POLL);
+        self.0.ui_poll.notify_one();
+    }
+
+    /// Waits until [`Self::is_watched`] holds. Only one task may wait at a time.
+    pub async fn wait_until_watched(&self) {
+        while !self.is_watched() {
+            self.0.ui_poll.notified().await;
+        }
     }
 
     /// Whether the web UI has polled recently.

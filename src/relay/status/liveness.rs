@@ -45,8 +45,8 @@ impl Liveness {
     }
 
     /// Records a heartbeat only if the loop count of the source's reader has changed since the last
-    /// call. The reader is a separate thread, which iterates ten times a second even while it
-    /// waits, so an unchanged count means it is stuck.
+    /// call. The reader is a separate thread, which iterates about once a second even while it
+    /// waits, so a count that stays the same means it is stuck.
     pub fn beat_if_reader_advanced(&self, reader_iterations: u64) {
         let previous = self.reader_iterations.swap(reader_iterations, Ordering::Relaxed);
         if previous != reader_iterations {

@@ -57,6 +57,10 @@ impl Publisher {
         });
     }
 
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
     pub fn subscribe(&self) -> watch::Receiver<RelayStatus> {
         self.status.subscribe()
     }

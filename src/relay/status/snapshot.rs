@@ -2,8 +2,8 @@
 //! snapshot on each tick, and the driver copies it into the published [`RelayStatus`].
 
 use super::state::{
-    BudgetStatus, Clause, OldestUnsettledEvent, ParkedStatus, PublicationGap, RelayStatus,
-    SinkStatus, State, StateError,
+    BudgetState, BudgetStatus, Clause, OldestUnsettledEvent, ParkedStatus, PublicationGap,
+    RelayStatus, SinkStatus, State, StateError,
 };
 use crate::outbox::Position;
 use crate::relay::pause::PausedSink;
@@ -47,6 +47,25 @@ pub struct SessionSnapshot {
 }
 
 impl SessionSnapshot {
+    /// Whether nothing waits or fails, and no part of the status ends with time alone.
+    pub fn is_quiet(&self) -> bool {
+        let is_sink_quiet = |sink: &SinkStatus| {
+            sink.blocked.is_empty()
+                && sink.throttled.is_none()
+                && sink.changed_topics.is_empty()
+                && sink.recreated_topics.is_empty()
+        };
+        let ParkedStatus { events, waiting, failure, retry_failure, .. } = &self.parked;
+        self.state == State::Streaming
+            && self.window_events == 0
+            && self.paused.is_empty()
+            && self.sinks.iter().all(is_sink_quiet)
+            && (*events, *waiting) == (0, 0)
+            && failure.is_none()
+            && retry_failure.is_none()
+            && self.wal_budget.is_none_or(|budget| budget.state == BudgetState::Idle)
+    }
+
     pub fn apply_to(self, status: &mut RelayStatus) {
         status.oldest_unacknowledged = self.blocked_by.as_ref().map(|event| event.committed_at);
         status.set_state(self.state, self.state_causes);

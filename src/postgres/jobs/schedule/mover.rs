@@ -66,15 +66,20 @@ async fn run(
     metrics: Arc<Metrics>,
     mut relay: Receiver<RelayStatus>,
 ) {
-    let mut pace = MovePace::after(metrics.events_received.get());
+    let mut last_received = metrics.events_received.get();
+    let mut pace = MovePace::after(last_received);
     let mut began = Instant::now();
     let mut warnings = LogLimit::new(LOG_INTERVAL);
     loop {
         // The relay updates its status once per interval. To see a fresh backlog, sleep for most of
-        // an interval and then wait briefly for the next update.
+        // an interval and then wait briefly for the next update. A relay without events may publish
+        // none, so the wait then ends with the interval.
         sleep_until(began + MOVE_INTERVAL * 3 / 4).await;
         relay.mark_unchanged();
-        drop(timeout(MOVE_INTERVAL / 2, relay.changed()).await);
+        let received = metrics.events_received.get();
+        let is_idle = std::mem::replace(&mut last_received, received) == received;
+        let patience = if is_idle { MOVE_INTERVAL / 4 } else { MOVE_INTERVAL / 2 };
+        drop(timeout(patience, relay.changed()).await);
 
         let previous_began = began;
         began = Instant::now();

@@ -199,6 +199,13 @@ impl Feedback {
         }
     }
 
+    /// Returns when the next periodic status update is due, or `None` while the connection still
+    /// has to prove that it works.
+    pub(super) fn quiet_until(&self) -> Option<Instant> {
+        let is_proven = !self.awaits_reply() && self.resumption == Resumption::Complete;
+        is_proven.then(|| self.last_update_at + self.interval)
+    }
+
     pub(super) fn on_update_sent(&mut self, requested_reply: bool, now: Instant) {
         self.last_update_at = now;
         if requested_reply && self.reply_requested_at.is_none() {
@@ -217,6 +224,19 @@ mod tests {
     const REPLY_REQUESTED: bool = true;
     const NO_REPLY_REQUESTED: bool = false;
     const TIMED_OUT: bool = true;
+
+    #[test]
+    fn a_working_connection_is_quiet_until_its_next_update() {
+        let now = Instant::now();
+        let mut feedback = Feedback::new(8 * SECOND, now);
+        assert_eq!(feedback.quiet_until(), Some(now + 2 * SECOND));
+        feedback.on_update_sent(REPLY_REQUESTED, now + 2 * SECOND);
+        assert_eq!(feedback.quiet_until(), None);
+        feedback.on_received(now + 3 * SECOND);
+        assert_eq!(feedback.quiet_until(), Some(now + 4 * SECOND));
+        feedback.on_long_pause();
+        assert_eq!(feedback.quiet_until(), None);
+    }
 
     #[test]
     fn an_update_is_reported_soon_but_at_most_ten_times_a_second() {

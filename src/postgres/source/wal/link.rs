@@ -29,6 +29,9 @@ pub(super) struct Link {
     pub(super) immediate_check: Arc<Notify>,
     /// The iteration count of the reader's loop, for the liveness probe.
     pub(super) reader_iterations: AtomicU64,
+    /// Whether the reader sleeps, because the stream is silent and nothing is due. Its progress
+    /// does not change meanwhile.
+    pub(super) is_reader_asleep: watch::Sender<bool>,
     /// When the reader last knew that it holds the slot.
     pub(super) alive_at: Mutex<Option<Now>>,
     /// If the stream ended at a row that the server cannot send, such as one above 1 GB, this is

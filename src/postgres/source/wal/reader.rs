@@ -1,9 +1,10 @@
 //! Runs the thread that owns the replication socket.
 //!
-//! It reads frames, decodes them, and hands batches of changes to the relay. No wait for bytes, for
-//! room in the window or for the relay lasts longer than a [`TICK`]. Between the waits, the reader
-//! sends the status updates that report the confirmed position and keep the connection alive. It
-//! also shares its positions with the guard, and obeys the guard's permit.
+//! It reads frames, decodes them, and hands batches of changes to the relay. No wait for room in
+//! the window or for the relay lasts longer than a [`TICK`], nor does one for bytes unless nothing
+//! is due. Between the waits, the reader sends the status updates that report the confirmed
+//! position and keep the connection alive. It also shares its positions with the guard, and obeys
+//! the guard's permit.
 //!
 //! The reader's `progress` applies that permit, decides which position may be confirmed, and knows
 //! the current protocol.
@@ -13,6 +14,7 @@
 //! | Module | Methods |
 //! |---|---|
 //! | `messages` | `handle_message`, `on_keepalive` and `on_notice` turn the server's messages into changes |
+//! | `sleep` | `sleep_if_idle` waits for data, a message or the next deadline while the stream is silent |
 //! | `status` | `send_status_if_due` sends status updates, and `on_reading_paused` tests a connection that is not being read |
 //! | `streamed` | `reconnect` changes the pgoutput protocol. `on_decoding_error` *falls back* from protocol 2 to 1, or else fails |
 //! | `visibility` | `wait_for_standbys` holds a transaction back until its commit is visible, and `require_asynchronous` disconnects if commits may wait for the relay |
@@ -22,6 +24,7 @@
 
 mod commit_rate;
 mod messages;
+mod sleep;
 mod status;
 mod streamed;
 mod visibility;
@@ -37,6 +40,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use self::commit_rate::CommitRate;
+use self::sleep::Sleeper;
 use super::feedback::Feedback;
 use super::link::Link;
 use super::relation::Relations;
@@ -53,8 +57,8 @@ use crate::primitives::sabotage;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Change};
 
-/// The longest single wait. It bounds the delay of a status update, and of the reaction to a stop
-/// request.
+/// The longest single wait of a reader that is awake. It bounds the delay of a status update, and
+/// of the reaction to a stop request.
 const TICK: Duration = Duration::from_millis(100);
 /// How long the server may take to answer the end of the stream.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -215,6 +219,9 @@ impl Reader {
         // The first messages may have arrived together with the response to `START_REPLICATION`.
         self.read_frames()?;
         let mut is_awaiting_commit = false;
+        let mut sleeper = Sleeper::new(&self.channels)?;
+        // Whether the last read has found no data.
+        let mut is_silent = false;
         loop {
             sabotage::panic_if_requested("wal_reader");
             if let Some(stop) = self.sync_and_check_stop()? {
@@ -238,10 +245,18 @@ impl Reader {
             // The pgoutput protocol version can change only between transactions, and needs a new
             // connection.
             if let (None, Some(protocol)) = (self.transaction, self.progress.next_protocol()) {
+                sleeper.set_asleep(false, &self.channels);
+                is_silent = false;
                 self.reconnect(protocol)?;
                 continue;
             }
-            match self.stream.fill()? {
+            if is_silent && !self.sleep_if_idle(&mut sleeper)? {
+                continue;
+            }
+
+            let outcome = self.stream.fill()?;
+            is_silent = outcome == FillOutcome::TimedOut;
+            match outcome {
                 FillOutcome::Received => {
                     // While the read was waiting, the guard may have decided that a table's rows
                     // must be held back.

@@ -115,6 +115,10 @@ impl Standbys {
         taken_at: Instant,
     ) -> Result<(), Failure> {
         self.matches_relay.store(sample.is_synchronous, Ordering::Relaxed);
+        if sample.is_synchronous {
+            // This wakes the reader, which must disconnect.
+            self.latest.send_modify(|_| {});
+        }
         // After a failover, an SQL connection can reach the new primary while the reader still has
         // a commit of the old one. The new primary's snapshots would soon see that transaction ID,
         // although the commit is lost.

@@ -60,7 +60,7 @@ impl Reader {
         let now = Now::read();
         // This is when the reader last knew that it holds the slot.
         let alive_at = *self.channels.link.alive_at.lock();
-        // This method runs several times a second, so an interval of `MAX_READER_PAUSE` means that
+        // This method runs at least once a second, so an interval of `MAX_READER_PAUSE` means that
         // the process was suspended.
         if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_READER_PAUSE)) {
             let timeout = self.server.wal_sender_timeout;

@@ -15,7 +15,7 @@ use crate::primitives::failure::Failure;
 /// old.
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(5);
 /// From this age of the latest snapshot on, the reader asks the guard for one.
-const OVERDUE_SNAPSHOT_AGE: Duration = Duration::from_secs(1);
+pub(super) const OVERDUE_SNAPSHOT_AGE: Duration = Duration::from_secs(1);
 /// For this long, the snapshots for one commit follow each other without a pause. A nearby standby
 /// answers sooner than a timer could fire.
 const UNPAUSED_WAIT: Duration = Duration::from_micros(500);
