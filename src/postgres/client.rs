@@ -18,6 +18,7 @@
 //! | `dial`, `tls`, `login` | Open the socket, set up TLS, and log in |
 //! | `login_fix` | Words the fix for a refused login |
 //! | `connect`, `session` | Open an [`SqlSession`] on the first suitable server, and run its statements |
+//! | `recurring` | Prepares frequent statements, if no pooler shares the session |
 //! | `renewed` | Replaces a long-lived connection when it reaches the age that [`renew_after`] returns |
 //! | `listener` | Runs `LISTEN`, so that a `NOTIFY` can wake the poller |
 //! | `parameters` | Overrides the server parameters that the relay's SQL depends on |
@@ -50,6 +51,7 @@ mod limits;
 mod deadline;
 mod bind;
 mod session;
+mod recurring;
 mod parameters;
 mod ddl;
 mod connect;
@@ -70,6 +72,7 @@ pub use error::{
 pub use limits::{Limits, QuerySetting};
 pub use listener::listen;
 pub use platform::{HostingPlatform, ManagedServer};
+pub use recurring::{RESULT_TYPE_CHANGED, Recurring};
 pub use renewed::{Connector, RenewedSession, renew_after};
 pub use required_role::SERVER_ROLE_SQL;
 pub use server_error::{ServerError, condition_name};

@@ -79,19 +79,25 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
         // or does not forward. `REQUIRE_DIRECT_SQL` below fails unless it has reached the server.
         let options = if settings.may_be_pooled { "" } else { DIRECT_OPTION };
         let logged_in = log_in(settings, application_name, options, &doing).await;
-        let (client, connection) = logged_in.map_err(explain_pooler)?;
+        let (client, connection, announced_process_id) = logged_in.map_err(explain_pooler)?;
         let session = SqlSession::start(client, connection);
         session.check_server_role(&doing, settings).await?;
 
         let parameters = Parameters::detect(&session, &doing).await.map_err(explain_pooler)?;
-        if settings.may_be_pooled {
+        if !settings.may_be_pooled {
+            let setup_sql = format!("{REQUIRE_DIRECT_SQL}; {}", parameters.session_sql());
+            session.batch(&doing, &setup_sql).await.map_err(explain_pooler)?;
+            return Ok(session.into_dedicated());
+        }
+        if !parameters.is_from_process(announced_process_id) {
             // A pooler does not preserve session parameters, so each transaction begins by setting
             // them.
             return Ok(session.with_preamble(parameters.transaction_sql()));
         }
-        let setup_sql = format!("{REQUIRE_DIRECT_SQL}; {}", parameters.session_sql());
-        session.batch(&doing, &setup_sql).await.map_err(explain_pooler)?;
-        Ok(session)
+        session.batch(&doing, &parameters.session_sql()).await?;
+        // Pgpool-II gives each client its own server sessions, but could send a lone `SELECT` to a
+        // standby. A short preamble keeps every transaction on the primary.
+        Ok(session.into_dedicated().with_preamble(parameters.transaction_mode_sql()))
     };
 
     let done = timeout(settings.connect_timeout, connected).await;

@@ -49,7 +49,7 @@ async fn listen_on(
 ) -> Result<Option<SqlSession>, Failure> {
     let doing = format!("listening on `{settings}`");
     let listening = async {
-        let (client, mut connection) =
+        let (client, mut connection, _process_id) =
             log_in(settings, application_name, DIRECT_OPTION, &doing).await?;
         let session = SqlSession::start(client, async move {
             while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {

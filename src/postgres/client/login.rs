@@ -33,7 +33,8 @@ use stream::{NoopTlsConnector, SqlSocket, SqlStream};
 /// The error text of tokio-postgres if the server asks for a password and none is configured.
 const PASSWORD_MISSING: &str = "password missing";
 
-type LoggedIn = (Client, Connection<SqlStream, SqlStream>);
+/// The last field is the ID of the server process, if the login has announced one.
+type LoggedIn = (Client, Connection<SqlStream, SqlStream>, Option<i32>);
 
 /// The stage at which an attempt failed. It determines whether a second attempt is made with the
 /// other choice of encryption.
@@ -123,10 +124,13 @@ async fn attempt_login(
     };
 
     let stream = SqlStream::new(transport, settings.require_auth);
-    config.connect_raw(stream, NoopTlsConnector).await.map_err(|error| AttemptFailure::Login {
+    let process_id = stream.process_id();
+    let logged_in = config.connect_raw(stream, NoopTlsConnector).await;
+    let (client, connection) = logged_in.map_err(|error| AttemptFailure::Login {
         was_encrypted: is_encrypted,
         failure: login_failure(settings, doing, &error),
-    })
+    })?;
+    Ok((client, connection, process_id.get().copied()))
 }
 
 async fn open_socket(

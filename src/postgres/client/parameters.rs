@@ -24,9 +24,11 @@ const PARAMETERS: [(&str, &str); 13] = [
     ("jit", "off"),
 ];
 
-/// Returns whether the server is a standby, and whether it has the setting `transaction_timeout`.
+/// Returns whether the server is a standby, whether it has the setting `transaction_timeout`, and
+/// the ID of the server process.
 const SERVER_PROPERTIES_SQL: &str = "\
-SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL";
+SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL,
+       pg_catalog.pg_backend_pid()";
 
 /// Builds the statements that set the parameters on one server. Its fields are the server's
 /// properties that determine what can be set.
@@ -35,17 +37,28 @@ pub(super) struct Parameters {
     is_standby: bool,
     /// Whether the setting `transaction_timeout` exists, as it does from PostgreSQL 17 on.
     has_transaction_timeout: bool,
+    /// The ID of the server process that has answered.
+    process_id: Option<i32>,
 }
 
 impl Parameters {
     pub(super) async fn detect(session: &SqlSession, doing: &str) -> Result<Self, Failure> {
         let rows = session.query_text_rows(doing, Limits::INHERITED, SERVER_PROPERTIES_SQL).await?;
-        let is_true = |column: usize| rows.first().and_then(|row| row.get(column)) == Some("t");
-        Ok(Self { is_standby: is_true(0), has_transaction_timeout: is_true(1) })
+        let field = |column: usize| rows.first().and_then(|row| row.get(column));
+        Ok(Self {
+            is_standby: field(0) == Some("t"),
+            has_transaction_timeout: field(1) == Some("t"),
+            process_id: field(2).and_then(|id| id.parse().ok()),
+        })
     }
 
-    /// Returns the statements that set the parameters once, for a connection that does not go
-    /// through a pooler.
+    /// Whether the process that has answered is the one that the login has announced. See
+    /// [`pooler`](super::pooler) for why this proves that the session is dedicated.
+    pub(super) fn is_from_process(self, announced_id: Option<i32>) -> bool {
+        announced_id.is_some() && announced_id == self.process_id
+    }
+
+    /// Returns the statements that set the parameters once, for a dedicated session.
     pub(super) fn session_sql(self) -> String {
         format!(
             "SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
@@ -54,17 +67,19 @@ impl Parameters {
         )
     }
 
-    /// Returns the statements that must start each transaction on a connection that may be pooled.
+    /// Returns the statement that sets the isolation level and the access mode of a transaction.
     ///
-    /// They select READ COMMITTED. A stricter level would keep its snapshot during a lock wait, and
+    /// It selects READ COMMITTED. A stricter level would keep its snapshot during a lock wait, and
     /// a table that was rewritten meanwhile would appear empty. SERIALIZABLE would also make
     /// the application's transactions fail.
-    pub(super) fn transaction_sql(self) -> String {
+    pub(super) fn transaction_mode_sql(self) -> String {
         let access = if self.is_standby { "" } else { ", READ WRITE" };
-        format!(
-            "SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED{access}; {}",
-            self.assignments("SET LOCAL")
-        )
+        format!("SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED{access}; ")
+    }
+
+    /// Returns the statements that must start each transaction on a session that is not dedicated.
+    pub(super) fn transaction_sql(self) -> String {
+        self.transaction_mode_sql() + &self.assignments("SET LOCAL")
     }
 
     /// Returns one statement for each parameter. `command` is `SET` or `SET LOCAL`.

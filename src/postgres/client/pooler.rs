@@ -3,6 +3,11 @@
 //! A pooler shares server sessions among its clients, but replication and `LISTEN` need their own.
 //! A connection that must be direct therefore logs in with [`DIRECT_OPTION`], and then runs
 //! [`REQUIRE_DIRECT_SQL`]. Behind a pooler, one of them fails.
+//!
+//! A connection that may be pooled must not fail, and uses another test. A login announces the ID
+//! of the process that can cancel the connection's statements. A pooler that changes server
+//! sessions between transactions has to invent that ID, in order to route cancellations itself. So
+//! the session is dedicated if the announced ID is that of the process which runs its statements.
 
 use super::settings::{Host, Settings};
 use crate::primitives::failure::Failure;

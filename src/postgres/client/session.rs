@@ -11,6 +11,9 @@
 //!   takes only one round trip instead of three.
 //! - A session that may be pooled starts each transaction with a *preamble*: the statements that
 //!   set its [parameters](super::parameters). They are sent in the same round trip as the query.
+//!
+//! A session is *dedicated* if it is known to have one server session to itself. Only then does it
+//! keep its parameters and [prepared statements](super::recurring) between transactions.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -20,6 +23,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::join3;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -35,6 +39,7 @@ use super::connect::find_primary;
 use super::deadline::{Deadline, UNLIMITED_WAIT};
 use super::error::{is_persistent, sql_failure, statement_failure};
 use super::limits::{Limits, QuerySetting};
+use super::recurring::PreparedStatements;
 use super::required_role::SERVER_ROLE_SQL;
 use super::settings::Settings;
 use crate::primitives::backoff::BackoffPolicy;
@@ -60,6 +65,8 @@ pub struct SqlSession {
     cluster: Option<Box<Settings>>,
     /// The statements that start each transaction, if the session may be pooled.
     preamble: Option<String>,
+    is_dedicated: bool,
+    pub(super) prepared: Mutex<PreparedStatements>,
     /// Whether a transaction from [`SqlSession::begin`] is open.
     is_in_transaction: AtomicBool,
 }
@@ -91,12 +98,23 @@ impl SqlSession {
             deadline: Deadline::default(),
             cluster: None,
             preamble: None,
+            is_dedicated: false,
+            prepared: Mutex::default(),
             is_in_transaction: AtomicBool::new(false),
         }
     }
 
     pub(super) fn with_preamble(self, preamble: String) -> Self {
         Self { preamble: Some(preamble), ..self }
+    }
+
+    pub(super) fn into_dedicated(self) -> Self {
+        Self { is_dedicated: true, ..self }
+    }
+
+    /// Whether the session is known to have one server session to itself.
+    pub fn is_dedicated(&self) -> bool {
+        self.is_dedicated
     }
 
     /// Returns the preamble, if the session has one and the next statement starts a transaction.
@@ -243,7 +261,12 @@ impl SqlSession {
             Some(reason) if error.is_closed() && reason.error_code().is_none() => {
                 reason.while_doing(doing)
             }
-            _ => statement_failure(doing, Some(sql), error),
+            _ => {
+                let mut prepared = self.prepared.lock();
+                prepared.expire_after(doing, error).unwrap_or_else(|| {
+                    statement_failure(doing, Some(&prepared.with_queries(sql)), error)
+                })
+            }
         }
     }
 

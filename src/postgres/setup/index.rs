@@ -101,10 +101,11 @@ impl IndexBuilder {
         // With `may_be_pooled: false`, a login through a pooler fails. Trying that first reveals
         // whether there is a pooler.
         let direct = Settings { may_be_pooled: false, ..settings.clone() };
-        let (session, is_pooled) = match connect(&direct, application_name).await {
-            Err(_) if settings.may_be_pooled => (connect(settings, application_name).await?, true),
-            session => (session?, false),
+        let session = match connect(&direct, application_name).await {
+            Err(_) if settings.may_be_pooled => connect(settings, application_name).await?,
+            session => session?,
         };
+        let is_pooled = !session.is_dedicated();
         if !is_pooled {
             // Zero disables `statement_timeout` and `lock_timeout`.
             let no_timeouts =

@@ -10,8 +10,8 @@
 //!     └── ledger: writes the progress, the lease and the status columns to PostgreSQL
 //! ```
 //!
-//! No statement depends on the state of an SQL session, so a pooler may run each one on a different
-//! connection.
+//! A pooler may run each transaction on a different connection. The statements of a round are
+//! prepared only if the SQL session is dedicated.
 //!
 //! The submodules share the following terms.
 //!
@@ -30,7 +30,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `poller` | Runs the main loop |
-//! | `round`, `reading` | Hold the state of a round, and run it |
+//! | `round`, `round_start`, `reading` | Hold the state of a round, take its snapshot, and run it |
 //! | `places` | Reads the rows of one table that are new in a round |
 //! | `backfill` | Reads the pages of a backfill |
 //! | `key_list`, `locations` | List the next rows in advance, so that the server need not scan the table for every page |
@@ -59,6 +59,7 @@ mod locations;
 mod by_time;
 mod places;
 mod round;
+mod round_start;
 mod polled_table;
 mod nonempty;
 mod prefilter;

@@ -28,9 +28,10 @@ const ERROR_CONTEXT: &str = "reading the catalog";
 /// The query that returns one [`TableDescription`] per table. [`describe_sql`] fills its
 /// placeholders.
 const DESCRIBE: &str = include_str!("describe.sql");
-/// The query for the signature. Its placeholder `$patterns$` takes the conditions that match table
-/// names against patterns.
+/// The query for the signature. [`signature_sql`] fills its placeholders.
 const SIGNATURE: &str = include_str!("signature.sql");
+/// A cheaper query, which can verify a signature that does not end in `+`.
+const SHORT_SIGNATURE: &str = include_str!("short_signature.sql");
 
 /// The age at which a catalog is stale even if its signature is unchanged. The signature misses
 /// changes to role memberships, and to the columns of tables that match a pattern.
@@ -108,7 +109,7 @@ impl Catalog {
         known: Vec<u32>,
     ) -> Result<Self, Failure> {
         // The signature is read first, so that a concurrent change makes the result stale.
-        let signature = read_signature(session, source, &known).await?;
+        let signature = read_signature(session, &signature_sql(SIGNATURE, source, &known)).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
         let descriptions = read_descriptions(session, source, &known).await?;
         let has_state = source.slot.is_some() && descriptions.iter().any(|it| it.may_read_state);
@@ -321,9 +322,18 @@ impl Catalog {
         session: &SqlSession,
         source: &PostgresConfig,
     ) -> Result<bool, Failure> {
-        let known = Vec::from_iter(self.unconfigured.keys().copied());
-        Ok(self.read_at.elapsed() >= MAX_AGE
-            || read_signature(session, source, &known).await? != self.signature)
+        Ok(self.is_stale_at(&read_signature(session, &self.signature_sql(source)).await?))
+    }
+
+    /// Like [`Self::is_stale`], for a caller that has just run [`Self::signature_sql`].
+    pub fn is_stale_at(&self, signature: &str) -> bool {
+        self.read_at.elapsed() >= MAX_AGE || signature != self.signature
+    }
+
+    /// Returns a query whose result differs from this catalog's signature once that has changed.
+    pub fn signature_sql(&self, source: &PostgresConfig) -> String {
+        let template = if self.signature.ends_with('+') { SIGNATURE } else { SHORT_SIGNATURE };
+        signature_sql(template, source, &Vec::from_iter(self.unconfigured.keys().copied()))
     }
 
     /// Reads the predicate that selects this shard's rows in each table. An unsharded relay has
@@ -581,32 +591,35 @@ fn parse_description(json: &str) -> Result<TableDescription, Failure> {
     serde_json::from_str(json).map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))
 }
 
-async fn read_signature(
-    session: &SqlSession,
-    source: &PostgresConfig,
-    known: &[u32],
-) -> Result<String, Failure> {
-    let names: Vec<&str> = source.tables.iter().map(|table| &*table.table).collect();
-    let known: Vec<i64> = known.iter().copied().map(i64::from).collect();
-    // The patterns are written into the SQL instead of being bound as parameters, because the
-    // planner uses the index on `relname` only for a constant regular expression.
-    let patterns = source.patterns.iter().map(|pattern| {
+async fn read_signature(session: &SqlSession, sql: &str) -> Result<String, Failure> {
+    Ok(session.query_one(ERROR_CONTEXT, sql, &[]).await?.get(0))
+}
+
+/// Fills the placeholders of [`SIGNATURE`] or [`SHORT_SIGNATURE`].
+fn signature_sql(template: &str, source: &PostgresConfig, known: &[u32]) -> String {
+    let names = text_array(source.tables.iter().map(|table| &*table.table));
+    let has_name = format!("relname = ANY ({names}::name[])");
+    let mut conditions = vec![has_name.clone()];
+    if !known.is_empty() {
+        conditions.push(format!("oid = ANY (ARRAY{known:?}::oid[])"));
+    }
+    for pattern in &source.patterns {
         let (_, table_regex) = pattern.expressions();
-        format!(" OR relname ~ {}", literal(table_regex))
-    });
-    let sql = SIGNATURE.replace("$patterns$", &patterns.collect::<String>());
+        conditions.push(format!("relname ~ {}", literal(table_regex)));
+    }
+    let own_tables = format!(
+        "SELECT oid, xmin, relname, relnamespace, relhassubclass, relispartition FROM pg_class
+         WHERE ({}) AND relkind IN ('r', 'p') AND relpersistence <> 't'",
+        conditions.join(" OR ")
+    );
     // A pattern can match thousands of tables, whose columns would be too expensive to include.
-    let includes_columns = source.patterns.is_empty();
-    Ok(session
-        .query_one(ERROR_CONTEXT, &sql, &[&names, &known, &source.publication, &includes_columns])
-        .await?
-        .get(0))
+    let includes_columns = if source.patterns.is_empty() { has_name } else { "false".to_owned() };
+    fill_placeholders(template, &[own_tables, literal(&source.publication), includes_columns])
 }
 
 /// Builds the query that describes each table as JSON, by filling the placeholders of
 /// `describe.sql`.
 fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
-    // These values replace the placeholders `@1@`, `@2@` and so on.
     let values = [
         text_array(source.tables.iter().map(|it| &*it.schema)),
         text_array(source.tables.iter().map(|it| &*it.table)),
@@ -618,15 +631,17 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
         publication::TREE_SQL.to_owned(),
         publication::family_sql(),
     ];
+    let query = fill_placeholders(DESCRIBE, &values);
+    format!("SELECT to_json(described) FROM ({query}) AS described")
+}
+
+/// Replaces the placeholders `@1@`, `@2@` and so on with `values`.
+fn fill_placeholders(template: &str, values: &[String]) -> String {
     let placeholder_value = |part: &str| {
         let number: usize = part.parse().ok()?;
         values.get(number.checked_sub(1)?)
     };
     // All placeholders are replaced in a single pass, so that a table name that contains `@1@` is
     // not taken for a placeholder.
-    let query: String = DESCRIBE
-        .split('@')
-        .map(|part| placeholder_value(part).map_or(part, String::as_str))
-        .collect();
-    format!("SELECT to_json(described) FROM ({query}) AS described")
+    template.split('@').map(|part| placeholder_value(part).map_or(part, String::as_str)).collect()
 }

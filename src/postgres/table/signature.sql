@@ -1,10 +1,8 @@
--- Changes with every DDL statement on publication $3 or on a relay's tables, because that gives some catalog row a new `xmin`. The tables
--- are those with the names in $1, the OIDs in $2 or a matching name, and their relatives. Indexes keep the cost independent of other tables.
--- Columns count only if $4, because a pattern can match thousands of tables.
+-- Changes with every DDL statement on the publication or on a relay's tables, because that gives some catalog row a new `xmin`. The tables
+-- are those with a configured name, a known OID or a matching name, and their relatives. Indexes keep the cost independent of other tables.
+-- The result ends in `+` unless `short_signature.sql` would give the same.
 WITH RECURSIVE own AS (
-    SELECT oid, xmin, relname, relnamespace, relhassubclass, relispartition FROM pg_class
-    WHERE (relname = ANY ($1::text[]::name[]) OR oid = ANY ($2::bigint[]::oid[]) $patterns$)
-      AND relkind IN ('r', 'p') AND relpersistence <> 't'
+    @1@
 ), descendant (oid, link) AS (
     SELECT inhrelid, xmin FROM pg_inherits WHERE inhparent = ANY (ARRAY(SELECT oid FROM own WHERE relhassubclass))
     UNION ALL
@@ -18,14 +16,15 @@ WITH RECURSIVE own AS (
     UNION ALL
     SELECT xmin, relnamespace FROM pg_class WHERE oid = ANY (ARRAY(SELECT oid FROM descendant UNION ALL SELECT oid FROM ancestor))
 ), publication AS (
-    SELECT oid, xmin FROM pg_publication WHERE pubname = $3::text::name
+    SELECT oid, xmin FROM pg_publication WHERE pubname = @2@
 )
-SELECT concat(count(*), '/', sum(hashtext(xmin::text))) FROM (
+SELECT concat(count(*), '/', sum(hashtext(xmin::text)),
+              (SELECT '+' FROM own WHERE relhassubclass OR relispartition UNION ALL SELECT '+' FROM publication LIMIT 1)) FROM (
     SELECT xmin FROM family
     UNION ALL SELECT link FROM descendant
     UNION ALL SELECT link FROM ancestor
     UNION ALL SELECT xmin FROM pg_attribute
-              WHERE attrelid = ANY (ARRAY(SELECT oid FROM own WHERE relname = ANY ($1::text[]::name[]) AND $4)) AND attnum > 0
+              WHERE attrelid = ANY (ARRAY(SELECT oid FROM own WHERE @3@)) AND attnum > 0
     UNION ALL SELECT xmin FROM pg_namespace WHERE oid = ANY (ARRAY(SELECT relnamespace FROM family))
     UNION ALL SELECT xmin FROM publication
     UNION ALL SELECT xmin FROM pg_publication_rel WHERE prpubid = (SELECT oid FROM publication)

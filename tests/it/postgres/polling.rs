@@ -13,6 +13,7 @@ mod order;
 mod mode_switches;
 mod tenants;
 mod load_and_status;
+mod statements;
 
 use rand::RngExt;
 

@@ -5,11 +5,15 @@
 //! methods. It fails the read before tokio-postgres has received all of such a request. Checking
 //! the server's first message suffices, because tokio-postgres fails unless that is an
 //! authentication request.
+//!
+//! The stream also notes the process ID that the server announces, which tokio-postgres keeps
+//! private.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::io;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{self, Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
@@ -24,6 +28,8 @@ use crate::postgres::client::tls;
 /// The size of an authentication request's header: the tag `R`, a 4-byte length and a 4-byte code
 /// for the method.
 const AUTH_HEADER_BYTES: usize = 9;
+/// The size of any message's tag and length.
+const MESSAGE_HEADER_BYTES: usize = 5;
 
 pub(super) type SqlSocket = Either<TcpStream, UnixStream>;
 /// A socket without TLS (`Left`) or with it (`Right`).
@@ -34,11 +40,44 @@ pub(in crate::postgres::client) struct SqlStream {
     allowed: AuthMethods,
     /// The first bytes that the server has sent, up to [`AUTH_HEADER_BYTES`].
     auth_header: Vec<u8>,
+    /// The bytes of the login's current message. It is `None` once the login has ended.
+    login_message: Option<Vec<u8>>,
+    process_id: Arc<OnceLock<i32>>,
 }
 
 impl SqlStream {
     pub(super) fn new(transport: SqlTransport, allowed: AuthMethods) -> Self {
-        Self { transport, allowed, auth_header: Vec::new() }
+        Self {
+            transport,
+            allowed,
+            auth_header: Vec::new(),
+            login_message: Some(Vec::new()),
+            process_id: Arc::default(),
+        }
+    }
+
+    /// Returns the cell that receives the process ID during the login.
+    pub(super) fn process_id(&self) -> Arc<OnceLock<i32>> {
+        Arc::clone(&self.process_id)
+    }
+
+    /// Follows the login's messages up to `ReadyForQuery` (`Z`), and takes the process ID from
+    /// `BackendKeyData` (`K`).
+    fn note_process_id(&mut self, received: &[u8]) {
+        let Some(mut unread) = self.login_message.take() else { return };
+        unread.extend_from_slice(received);
+        while let Some((tag, body)) = first_message(&unread) {
+            match (tag, body.first_chunk()) {
+                (b'Z', _) => return,
+                (b'K', Some(id)) => {
+                    self.process_id.get_or_init(|| i32::from_be_bytes(*id));
+                }
+                _ => {}
+            }
+            let message_bytes = MESSAGE_HEADER_BYTES + body.len();
+            unread.drain(..message_bytes);
+        }
+        self.login_message = Some(unread);
     }
 
     /// Adds newly received bytes to the header. Fails if that completes a request for a forbidden
@@ -56,6 +95,15 @@ impl SqlStream {
     }
 }
 
+/// Returns the tag and the body of the first message in `bytes`, if it is complete.
+fn first_message(bytes: &[u8]) -> Option<(u8, &[u8])> {
+    let (tag, rest) = bytes.split_first()?;
+    let (length, rest) = rest.split_first_chunk::<4>()?;
+    // The length includes its own bytes.
+    let body_bytes = (u32::from_be_bytes(*length) as usize).checked_sub(length.len())?;
+    Some((*tag, rest.get(..body_bytes)?))
+}
+
 impl AsyncRead for SqlStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -64,10 +112,11 @@ impl AsyncRead for SqlStream {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         task::ready!(Pin::new(&mut self.transport).poll_read(context, buffer))?;
+        let received = buffer.filled().get(before..).unwrap_or_default();
         if self.auth_header.len() < AUTH_HEADER_BYTES {
-            let received = buffer.filled().get(before..).unwrap_or_default();
             self.check_auth_request(received)?;
         }
+        self.note_process_id(received);
         Poll::Ready(Ok(()))
     }
 }
@@ -128,5 +177,21 @@ mod tests {
             stream.check_auth_request(piece).unwrap();
         }
         stream.check_auth_request(b"\x03and more").unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn the_process_id_is_found_however_the_login_is_split() {
+        // These are `AuthenticationOk`, a parameter that is named `K`, `BackendKeyData` and
+        // `ReadyForQuery`.
+        let login = b"R\0\0\0\x08\0\0\0\0S\0\0\0\x08K\0v\0K\0\0\0\x0c\0\0\x01\x02key!Z\0\0\0\x05I";
+        for chunk_bytes in 1..=login.len() {
+            let (ours, _theirs) = UnixStream::pair().unwrap();
+            let mut stream = SqlStream::new(Either::Left(Either::Right(ours)), AuthMethods::ALL);
+            for piece in login.chunks(chunk_bytes) {
+                stream.note_process_id(piece);
+            }
+            assert_eq!(stream.process_id().get(), Some(&0x0102));
+            assert_eq!(stream.login_message, None);
+        }
     }
 }

@@ -22,10 +22,10 @@ use serde::Deserialize;
 use super::by_time::{RowsByTime, TimeList};
 use super::key_list::KeyList;
 use super::locations::{RowLocations, SortedPage, SortedRows};
-use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::client::{Limits, QuerySetting, Recurring, SqlSession};
 use crate::postgres::state::State;
 use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select_rows_sql};
-use crate::postgres::table::{PgSnapshot, ServerRun, Table};
+use crate::postgres::table::{Catalog, PgSnapshot, ServerRun, Table};
 use crate::primitives::failure::Failure;
 
 /// The next new rows of a table, in order.
@@ -40,6 +40,40 @@ struct FoundPlaces {
 
 /// How many rows one query lists.
 const MAX_LISTED_ROWS: usize = 50_000;
+/// How many tables have their first page prepared. Each plan takes memory on the server.
+const MAX_PREPARED_TABLES: usize = 20;
+/// A round's first page reuses one plan. That plan is made for a fixed share of the table, for
+/// which parallel workers may seem worthwhile, although most rounds find only a few rows.
+const FIRST_PAGE_LIMITS: Limits =
+    Limits::PAGE.with(QuerySetting::GenericPlan).with(QuerySetting::NoParallelWorkers);
+
+/// The transactions that a snapshot sees, and an earlier one does not.
+struct NewTransactions {
+    /// The first ID that was unassigned in the earlier snapshot.
+    first: u64,
+    to: PgSnapshot,
+    /// The transactions that were running in the earlier snapshot, and have ended in `to`.
+    ended: Vec<u64>,
+}
+
+impl NewTransactions {
+    /// Returns disjoint conditions on the column `xid`: one for the transactions that began after
+    /// the earlier snapshot, and one for `ended`, if there are any. They are queried separately,
+    /// because an `OR` would scan the whole table.
+    fn ranges(&self, xid: &str, statement: &mut Recurring) -> Vec<String> {
+        let first = statement.argument(format!("'{}'", self.first), "xid8");
+        let end = statement.argument(format!("'{}'", self.to.xmax), "xid8");
+        let to = statement.argument(format!("'{}'", self.to), "pg_snapshot");
+        let mut ranges = vec![format!(
+            "{xid} >= {first} AND {xid} < {end} AND pg_visible_in_snapshot({xid}, {to})"
+        )];
+        if !self.ended.is_empty() {
+            let ended = statement.argument(array_literal(self.ended.iter().copied()), "xid8[]");
+            ranges.push(format!("{xid} = ANY ({ended})"));
+        }
+        ranges
+    }
+}
 
 /// A query for the new rows of one table. All strings are SQL.
 pub(super) struct NewRows<'a> {
@@ -48,9 +82,8 @@ pub(super) struct NewRows<'a> {
     xid: String,
     /// The quoted name of the order column.
     order: String,
-    /// Disjoint conditions on `xid`: one for the transactions that began after the earlier
-    /// snapshot, and one for those that were running in it, if any have ended. They are
-    /// queried separately, because an `OR` would scan the whole table.
+    transactions: NewTransactions,
+    /// The conditions that select the rows of `transactions`.
     ranges: Vec<String>,
     /// Excludes the rows that the table's progress counts as processed whatever their `xid`, such
     /// as old rows that were restored from another server. It includes `selected`.
@@ -60,6 +93,10 @@ pub(super) struct NewRows<'a> {
     /// The value for [`PageQuery::caught_up_xid`]. All new rows were committed after this
     /// transaction ID was assigned, so an earlier migration cannot have dropped their values.
     caught_up_xid: u64,
+    /// Whether `filter` has a condition for which the planner could use an index.
+    has_indexable_filter: bool,
+    /// The number under which the first page is prepared, if it is.
+    statement_number: Option<usize>,
 }
 
 /// The rows that come next in a table's round. At most one of the lists is in use.
@@ -89,25 +126,36 @@ impl<'a> NewRows<'a> {
     pub(super) fn until(to: &PgSnapshot, table: &'a Table, state: &State) -> Option<Self> {
         let (xid, order) = table.xid_and_order_sql()?;
         let from = state.progress(table.oid);
-        let mut ranges = vec![format!(
-            "{xid} >= '{}' AND {xid} < '{}' AND pg_visible_in_snapshot({xid}, '{to}')",
-            from.snapshot.xmax, to.xmax
-        )];
-        // These transactions were running in the earlier snapshot, and have ended in `to`.
         let ended = from.snapshot.running_ended_by(to);
-        if !ended.is_empty() {
-            ranges.push(any_of(&xid, ended));
-        }
-        let selected = state.selected_sql(table).to_string();
+        let transactions = NewTransactions { first: from.snapshot.xmax, to: to.clone(), ended };
+        let ranges = transactions.ranges(&xid, &mut Recurring::default());
+        let selected = state.selected_sql(table);
+        let has_indexable_filter =
+            selected.without_parentheses() != "true" || from.baseline.is_some();
+        let selected = selected.to_string();
         Some(Self {
             table,
             xid,
             order,
+            transactions,
             ranges,
             caught_up_xid: state.caught_up_xid(table),
             filter: format!("{} AND {selected}", from.past_horizon_and_baseline_sql(table)),
             selected,
+            has_indexable_filter,
+            statement_number: None,
         })
+    }
+
+    /// Lets the first page use a prepared statement, if the table is among the first of `catalog`.
+    ///
+    /// A table with a filter is always planned anew. A plan that does not know how few transactions
+    /// are new could prefer an index for the filter, and then scan all the rows that pass it.
+    pub(super) fn prepare_in(&mut self, catalog: &Catalog) {
+        if !self.has_indexable_filter {
+            let mut oids = catalog.tables.keys().take(MAX_PREPARED_TABLES);
+            self.statement_number = oids.position(|oid| *oid == self.table.oid);
+        }
     }
 
     /// Returns an SQL condition on `xid` alone. It holds for all new rows, and also for those that
@@ -164,12 +212,34 @@ impl<'a> NewRows<'a> {
         server_run: &ServerRun,
         limits: PageLimits,
     ) -> Result<SortedPage, Failure> {
-        let Self { table, filter, .. } = self;
+        let Self { table, xid, filter, .. } = self;
         let select = self.select_sql();
-        let order_and_limit = format!("ORDER BY 1 FETCH FIRST {} ROWS WITH TIES", limits.rows);
-        let rows =
-            self.union(|range| format!("{select} WHERE {range} AND {filter}"), &order_and_limit);
-        let page = self.page_query(rows).read(session, table, Some(server_run), limits).await?;
+        let rows_sql = |ranges: &[String], limit: &str| {
+            let part = |range: &str| format!("{select} WHERE {range} AND {filter}");
+            union_sql(ranges, part, &format!("ORDER BY 1 {limit}"))
+        };
+
+        // The statement's text depends on the number of ranges, so each number has its own label.
+        let mut statement = self.statement_number.map_or_else(Recurring::default, |number| {
+            Recurring::new(session, format!("page_{number}_{}", self.ranges.len()))
+        });
+        let ranges = self.transactions.ranges(xid, &mut statement);
+        // With a plain `LIMIT`, the server keeps only the first rows while it sorts. `WITH TIES`
+        // makes it keep all rows of the round, so that is used only if one place fills the page.
+        let row_limit = statement.argument(format!("'{}'", limits.rows + 1), "bigint");
+        let rows = rows_sql(&ranges, &format!("LIMIT {row_limit}"));
+        let query =
+            PageQuery { statement, statement_limits: FIRST_PAGE_LIMITS, ..self.page_query(rows) };
+        let mut page = query.read(session, table, Some(server_run), limits).await?;
+        if page.rows.len() > limits.rows {
+            page.cut_before_last_place();
+            if page.rows.is_empty() {
+                let query = self.page_query(rows_sql(&self.ranges, "FETCH FIRST 1 ROW WITH TIES"));
+                page = query.read(session, table, Some(server_run), limits).await?;
+                let only_place = page.rows.last().map(|row| row.place);
+                return Ok((page, only_place));
+            }
+        }
         let continue_after = page.continues_after(limits);
         Ok((page, continue_after))
     }
@@ -193,9 +263,9 @@ impl<'a> NewRows<'a> {
         let listed = list.next_page(limits.rows);
         let last = listed.keys.last().copied().unwrap_or(after.into());
         let rows = format!(
-            "{} WHERE {} AND {order} > {after} AND {order} <= {last} AND {filter}",
+            "{} WHERE {xid} = ANY ({}) AND {order} > {after} AND {order} <= {last} AND {filter}",
             self.select_sql(),
-            any_of(xid, BTreeSet::from_iter(listed.locators))
+            array_literal(BTreeSet::from_iter(listed.locators))
         );
         let page = self.page_query(rows).read(session, table, Some(server_run), limits).await?;
         let end_if_more_follow = if listed.is_last { None } else { Some(last) };
@@ -250,8 +320,13 @@ impl<'a> NewRows<'a> {
     ) -> Result<KeyList<u64>, Failure> {
         let Self { xid, order, .. } = self;
         let name = self.table.name.sql();
-        let next = self.union(
-            |range| format!("SELECT {order}::bigint + 0 AS place, {xid} AS writer FROM {name} WHERE {range} AND {order} > {after}"),
+        let next = union_sql(
+            &self.ranges,
+            |range| {
+                format!(
+                    "SELECT {order}::bigint + 0 AS place, {xid} AS writer FROM {name} WHERE {range} AND {order} > {after}"
+                )
+            },
             &format!("ORDER BY 1 FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES"),
         );
         let sql = format!(
@@ -272,20 +347,17 @@ impl<'a> NewRows<'a> {
         // A list with fewer rows than the limit is complete: no further rows follow it.
         Ok(KeyList::new(rows, MAX_LISTED_ROWS))
     }
-
-    /// Builds the union of `query` for each of `ranges`. The clause `order_and_limit` applies to
-    /// each part and to the whole.
-    fn union(&self, query: impl Fn(&str) -> String, order_and_limit: &str) -> String {
-        let parts: Vec<_> = self
-            .ranges
-            .iter()
-            .map(|range| format!("({} {order_and_limit})", query(range)))
-            .collect();
-        format!("SELECT * FROM ({}) AS parts {order_and_limit}", parts.join(" UNION ALL "))
-    }
 }
 
-fn any_of(column: &str, xids: impl IntoIterator<Item = u64>) -> String {
+/// Builds the union of `query` for each of `ranges`. The clause `order_and_limit` applies to each
+/// part and to the whole.
+fn union_sql(ranges: &[String], query: impl Fn(&str) -> String, order_and_limit: &str) -> String {
+    let parts: Vec<_> =
+        ranges.iter().map(|range| format!("({} {order_and_limit})", query(range))).collect();
+    format!("SELECT * FROM ({}) AS parts {order_and_limit}", parts.join(" UNION ALL "))
+}
+
+fn array_literal(xids: impl IntoIterator<Item = u64>) -> String {
     let xids: Vec<_> = xids.into_iter().map(|xid| xid.to_string()).collect();
-    format!("{column} = ANY ('{{{}}}')", xids.join(","))
+    format!("'{{{}}}'", xids.join(","))
 }

@@ -18,7 +18,6 @@ use super::backfill::Backfills;
 use super::feed::Feed;
 use super::new_slot::NewSlot;
 use super::polled_table::{PolledTables, StoredCopies};
-use super::prefilter::Prefilter;
 use super::replaced::ReplacedTables;
 use super::round::Round;
 use super::shutdown::wait_for_shutdown;
@@ -70,6 +69,8 @@ pub(super) struct Poller {
     pub(super) round: Option<Round>,
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
+    /// Whether the last round had to look for new rows, so that the next one probably will too.
+    pub(super) expects_new_rows: bool,
     /// The ledger's `reread_count` when the last round began. That count rises when rows are left
     /// unmarked in order to be read again, in which case the next round must read the tables
     /// even if nothing was committed.
@@ -82,8 +83,6 @@ pub(super) struct Poller {
     tables_with_copies: Option<HashSet<TableName>>,
     /// The creation of a slot, for a relay in WAL mode that has none.
     pub(super) new_slot: NewSlot,
-    /// The connection's prepared statements, which find the tables without new rows.
-    pub(super) prefilter: Prefilter,
     /// How long to wait before the next round.
     pub(super) next_pause: Duration,
     /// Ends a pause early, for example on a `NOTIFY`.
@@ -115,12 +114,12 @@ impl Poller {
             catalog: Arc::new(catalog),
             must_refresh_catalog: true,
             has_polled: false,
+            expects_new_rows: true,
             seen_reread_count: 0,
             audit_schedule: RowAuditSchedule::new(),
             unseen_rows: UnseenRows::default(),
             tables_with_copies: None,
             new_slot: NewSlot::default(),
-            prefilter: Prefilter::default(),
             next_pause: MIN_POLL_PAUSE,
             wakeup,
             keeps_lease: Arc::default(),
@@ -196,7 +195,6 @@ impl Poller {
                 self.feed.health.lock().stall = Some(failure);
             }
             *session = None;
-            self.prefilter = Prefilter::default();
             sleep(RECONNECT_DELAY).await;
         }
     }

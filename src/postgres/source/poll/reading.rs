@@ -21,12 +21,14 @@ use tokio::time::Instant;
 use super::nonempty::find_nonempty_tables;
 use super::places::{NewRows, RowPlaces};
 use super::poller::{MIN_POLL_PAUSE, Poller};
+use super::prefilter::find_idle_tables;
 use super::round::{ReadCursor, Round};
+use super::round_start::RoundStart;
 use crate::postgres::client::{LOCK_NOT_AVAILABLE, Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::state::{Repair, RoundCursor, State};
 use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select_rows_sql};
-use crate::postgres::table::{PgSnapshot, Progress, ServerRun, Table};
+use crate::postgres::table::{PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
 /// A table is not read while this many of its settled rows wait to be marked.
@@ -81,14 +83,12 @@ impl Poller {
     async fn begin_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         let began = Some(Instant::now());
         let owner = &self.feed.ledger.owner;
-        let error_context = "checking for new transactions";
-        let sql = format!(
-            "SELECT {}, pg_current_snapshot()::text, now()::text",
-            owner.claim.server_run.condition()
-        );
-        let row = session.query_one(error_context, &sql, &[]).await?;
-        ServerRun::require_same(row.get(0))?;
-        let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
+        // While events flow, the statement that takes the snapshot also reads the catalog's
+        // signature. An idle relay does not need it.
+        let signature_sql =
+            self.expects_new_rows.then(|| self.catalog.signature_sql(&self.polling.source));
+        let RoundStart { snapshot: to, time, signature } =
+            RoundStart::read(session, &owner.claim.server_run, signature_sql).await?;
 
         // There may be rows to read in three cases:
         // - This is the session's first round.
@@ -103,7 +103,8 @@ impl Poller {
                 &self.feed.ledger.state.checkpoint.progress.snapshot,
                 &to,
             );
-        if may_have_new_rows && self.catalog.is_stale(session, &self.polling.source).await? {
+        self.expects_new_rows = may_have_new_rows;
+        if may_have_new_rows && self.is_catalog_stale(session, signature).await? {
             self.refresh_catalog(session).await?;
         }
         // From time to time, look for rows that polling misses, for example because their
@@ -116,8 +117,23 @@ impl Poller {
         let tables = self.tables_to_read(session, &to, may_have_new_rows).await?;
         self.seen_reread_count = reread_count;
         self.round =
-            Some(Round { to, snapshot_time: row.get(2), tables, began, ..Round::default() });
+            Some(Round { to, snapshot_time: Some(time), tables, began, ..Round::default() });
         Ok(true)
+    }
+
+    /// Whether the catalog must be read again. `signature` is the one that was read with the
+    /// round's snapshot, if any.
+    async fn is_catalog_stale(
+        &self,
+        session: &SqlSession,
+        mut signature: Option<String>,
+    ) -> Result<bool, Failure> {
+        if signature.is_none() {
+            let server_run = &self.feed.ledger.owner.claim.server_run;
+            let sql = self.catalog.signature_sql(&self.polling.source);
+            signature = RoundStart::read(session, server_run, Some(sql)).await?.signature;
+        }
+        Ok(signature.is_none_or(|signature| self.catalog.is_stale_at(&signature)))
     }
 
     /// Returns the OIDs of the tables that are pinned or may have new rows.
@@ -166,7 +182,7 @@ impl Poller {
                 .map(|(table, _)| *table)
                 .filter(|table| state.polled_status_column(table).is_none()),
         );
-        let idle = self.prefilter.idle_tables(session, &self.polling, state, &by_xid).await?;
+        let idle = find_idle_tables(session, state, &by_xid).await?;
         conditions.retain(|(table, _)| !idle.contains(&table.oid));
         let mut has_rows = find_nonempty_tables(session, &conditions).await?;
         has_rows.extend(idle.into_iter().map(|oid| (oid, false)));
@@ -285,7 +301,8 @@ impl Poller {
         // `NewRows::until` returns `None` if the table lacks the columns for polling by
         // transaction. The new `after` is where the next page starts, or `None` at the end.
         let (page, after) = match (&status_column, NewRows::until(&to, table, &ledger.state)) {
-            (None, Some(rows)) => {
+            (None, Some(mut rows)) => {
+                rows.prepare_in(&self.catalog);
                 rows.page(
                     session,
                     &ledger.owner.claim.server_run,

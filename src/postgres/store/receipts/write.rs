@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 use super::ReceiptSource;
-use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::client::{Limits, QuerySetting, Recurring, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::state::ReceiptHorizon;
 use crate::primitives::failure::Failure;
@@ -40,12 +40,15 @@ pub async fn insert(
     if batches.is_empty() {
         return Ok(());
     }
-    let rows = batches.iter().map(values_row_sql).collect::<Result<Vec<_>, _>>()?;
+    // The statement's text depends on the number of batches, so only the usual case is prepared.
+    let mut statement =
+        if batches.len() == 1 { Recurring::new(session, "receipts") } else { Recurring::default() };
+    let rows = batches.iter().map(|batch| values_row_sql(batch, &mut statement));
+    let rows = rows.collect::<Result<Vec<_>, _>>()?;
     // The schema is looked up in a subquery. With a join, the planner may visit every tenant's
     // table of that name.
-    let sql = format!(
-        "{LOCAL_COMMIT}
-         INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, oldest_created, newest_created, settled_from, outcomes, details, keys)
+    let query = format!(
+        "INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, oldest_created, newest_created, settled_from, outcomes, details, keys)
          SELECT {}, coalesce((SELECT oid::bigint FROM pg_class WHERE relname = given.name::name
                               AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = given.schema::name)), 0),
                 qualified, oldest::timestamptz, newest::timestamptz, settled::timestamptz,
@@ -54,7 +57,9 @@ pub async fn insert(
         literal(relay),
         rows.join(", ")
     );
-    session.execute(ERROR_CONTEXT, WRITE_LIMITS, &sql).await
+    let limits = WRITE_LIMITS.with(QuerySetting::GenericPlan);
+    let sql = statement.into_sql(session, ERROR_CONTEXT, limits, query).await?;
+    session.execute(ERROR_CONTEXT, limits, &format!("{LOCAL_COMMIT} {sql}")).await
 }
 
 /// Deletes the oldest expired batches of `source`. A batch has expired if `before` is later than
@@ -98,16 +103,17 @@ pub(super) fn time_literal(time: Option<Timestamp>) -> String {
 }
 
 /// Formats `batch` as one row of the `VALUES` list in [`insert`].
-fn values_row_sql(batch: &ReceiptBatch) -> Result<String, Failure> {
+fn values_row_sql(batch: &ReceiptBatch, statement: &mut Recurring) -> Result<String, Failure> {
     let ReceiptBatch { schema, table, created, settled_from, dispositions, keys, details } = batch;
     // The JSON is stored as `bytea`, because the database's encoding may lack some of its
     // characters.
     let outcomes = serde_json::to_vec(dispositions)
         .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
-    let names =
-        [schema, table, &qualified_name(schema, table)].map(|name| literal(name)).join(", ");
+    let names = [schema, table, &qualified_name(schema, table)].map(|name| literal(name));
     let (oldest, newest) = created.unzip();
-    let times = [oldest, newest, Some(*settled_from)].map(time_literal).join(", ");
-    let [outcomes, details, keys] = [&outcomes, details, keys].map(|it| BASE64_STANDARD.encode(it));
-    Ok(format!("({names}, {times}, '{outcomes}', '{details}', '{keys}')"))
+    let times = [oldest, newest, Some(*settled_from)].map(time_literal);
+    let binaries = [&outcomes, details, keys].map(|it| format!("'{}'", BASE64_STANDARD.encode(it)));
+    let literals = names.into_iter().chain(times).chain(binaries);
+    let values = Vec::from_iter(literals.map(|value| statement.argument(value, "text")));
+    Ok(format!("({})", values.join(", ")))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::own_transactions::OwnTransactions;
-use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::client::{Limits, Recurring, Settings, SqlSession};
 use crate::postgres::state::State;
 use crate::postgres::store::lease::LeaseRenewal;
 use crate::postgres::store::parked::{EPOCH_LOST, EpochClaim};
@@ -164,10 +164,13 @@ impl StateOwner {
             "SELECT pg_current_xact_id()::text::bigint, set_config('synchronous_commit', 'local', true) WHERE {}",
             self.claim.lock_epoch_sql()
         );
-        let Some(row) = session.query_opt(WRITING, &sql, &[]).await? else {
+        let statement = Recurring::new(session, "flush");
+        let sql = statement.into_sql(session, WRITING, Limits::INHERITED, sql).await?;
+        let rows = session.query_text_rows(WRITING, Limits::INHERITED, &sql).await?;
+        let Some(xid) = rows.first().and_then(|row| row.get(0)?.parse().ok()) else {
             return Err(self.fencing_failure(session).await);
         };
-        self.transactions.remember(row.get::<_, i64>(0).unsigned_abs());
+        self.transactions.remember(xid);
         Ok(())
     }
 

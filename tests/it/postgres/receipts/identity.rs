@@ -152,7 +152,7 @@ async fn a_receipt_finds_its_table_without_visiting_the_other_tenants(server: Se
             ["t1.outbox", "t2.outbox"].map(|table| insert_row_sql(table, id, "order", "a"));
         outbox.run_sql(&inserts.join("; ")).await;
         let buffers = "SELECT sum(shared_blks_hit + shared_blks_read) FROM pg_stat_statements
-                       WHERE query ~ '^INSERT INTO pgoutbox.receipts' HAVING sum(rows) = 2";
+                       WHERE query ~ '^(PREPARE .* AS )?INSERT INTO pgoutbox.receipts' HAVING sum(rows) = 2";
         let buffers =
             wait_until("the receipt", async || outbox.database.sql().value(buffers).await).await;
         buffers.parse::<u32>().unwrap()

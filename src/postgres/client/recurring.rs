@@ -1,0 +1,152 @@
+//! Lets the server plan a frequent statement once instead of every time, which saves most of what a
+//! small statement costs.
+//!
+//! Only a [dedicated](SqlSession::is_dedicated) session prepares statements. Any other gets the
+//! same statement with its arguments written in, so a caller builds its SQL in only one way.
+//!
+//! A prepared statement never reads with an outdated definition. After DDL on a table, the server
+//! resolves the statement's names and plans it again, or fails with [`RESULT_TYPE_CHANGED`].
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
+
+use super::limits::Limits;
+use super::session::SqlSession;
+use crate::primitives::failure::Failure;
+
+/// The code of the transient failure when DDL has changed the type of a column that a prepared
+/// statement returns. The next attempt prepares the statement again.
+pub const RESULT_TYPE_CHANGED: &str = "result type changed";
+
+/// The age at which a statement is prepared again. The server keeps a plan until the table is
+/// analyzed, even if it was made for an empty table that has grown since.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// One execution of a frequent statement. The default value is never prepared.
+#[derive(Debug, Default)]
+pub struct Recurring {
+    /// Identifies the statement in its session. It is `None` if the statement is not prepared.
+    label: Option<String>,
+    /// The SQL literals for the parameters `$1`, `$2` and so on.
+    arguments: Vec<String>,
+}
+
+impl Recurring {
+    /// A session keeps one statement for each `label`, which must be valid in an unquoted SQL name.
+    /// Callers must limit the number of labels, because each takes memory on the server.
+    pub fn new(session: &SqlSession, label: impl Into<String>) -> Self {
+        Self { label: session.is_dedicated().then(|| label.into()), arguments: Vec::new() }
+    }
+
+    /// Starts another statement, which is prepared if this one is.
+    pub fn companion(&self, suffix: &str) -> Self {
+        let label = self.label.as_ref().map(|label| format!("{label}_{suffix}"));
+        Self { label, arguments: Vec::new() }
+    }
+
+    /// Returns the SQL expression for a value that differs between executions. `literal` is a
+    /// quoted string or `NULL`. The statement must use the expression, and should run with
+    /// [`GenericPlan`](super::QuerySetting::GenericPlan), or the server may plan it for each value.
+    pub fn argument(&mut self, literal: String, sql_type: &str) -> String {
+        if self.label.is_none() {
+            return format!("{literal}::{sql_type}");
+        }
+        self.arguments.push(literal);
+        format!("${}::{sql_type}", self.arguments.len())
+    }
+
+    /// Returns the SQL that runs `query` in `session`. If necessary, it first prepares `query`
+    /// under `limits`, which waits for the locks on its tables.
+    pub async fn into_sql(
+        self,
+        session: &SqlSession,
+        doing: &str,
+        limits: Limits,
+        query: String,
+    ) -> Result<String, Failure> {
+        let Some(label) = self.label else { return Ok(query) };
+        let reusable = session.prepared.lock().reusable_name(&label, &query);
+        let name = match reusable {
+            Some(name) => name,
+            // The future is boxed, because it is rarely needed and would enlarge every caller's.
+            None => Box::pin(prepare(session, doing, limits, label, query)).await?,
+        };
+        if self.arguments.is_empty() {
+            return Ok(format!("EXECUTE {name}"));
+        }
+        Ok(format!("EXECUTE {name} ({})", self.arguments.join(", ")))
+    }
+}
+
+/// Replaces the session's statement for `label`, and returns the name of the new one.
+async fn prepare(
+    session: &SqlSession,
+    doing: &str,
+    limits: Limits,
+    label: String,
+    query: String,
+) -> Result<String, Failure> {
+    // No name is used twice, so a failed or canceled attempt cannot obstruct the next one.
+    let (replaced, name) = {
+        let mut prepared = session.prepared.lock();
+        prepared.attempts += 1;
+        (prepared.by_label.remove(&label), format!("pgoutbox_{label}_{}", prepared.attempts))
+    };
+    let deallocate = replaced.map(|old| format!("DEALLOCATE {}; ", old.name)).unwrap_or_default();
+    session.execute(doing, limits, &format!("{deallocate}PREPARE {name} AS {query}")).await?;
+
+    let expires_at = Instant::now() + MAX_AGE;
+    let statement = PreparedStatement { name: name.clone(), query, expires_at };
+    session.prepared.lock().by_label.insert(label, statement);
+    Ok(name)
+}
+
+/// The statements that one session has prepared. They end with its connection.
+#[derive(Debug, Default)]
+pub(super) struct PreparedStatements {
+    by_label: HashMap<String, PreparedStatement>,
+    attempts: u64,
+}
+
+#[derive(Debug)]
+struct PreparedStatement {
+    name: String,
+    query: String,
+    expires_at: Instant,
+}
+
+impl PreparedStatements {
+    fn reusable_name(&self, label: &str, query: &str) -> Option<String> {
+        let statement = self.by_label.get(label)?;
+        let is_reusable = statement.query == query && Instant::now() < statement.expires_at;
+        is_reusable.then(|| statement.name.clone())
+    }
+
+    /// Returns `sql`, followed by the queries of the prepared statements that it names.
+    pub(super) fn with_queries(&self, sql: &str) -> String {
+        let named = self.by_label.values().filter(|statement| sql.contains(&statement.name));
+        let queries = named.map(|statement| statement.query.as_str());
+        Vec::from_iter([sql].into_iter().chain(queries)).join("; ")
+    }
+
+    /// If `error` says that the result type of a statement has changed, this lets all statements
+    /// expire, and returns the failure to report.
+    pub(super) fn expire_after(&mut self, doing: &str, error: &Error) -> Option<Failure> {
+        // The SQLSTATE has other causes too, and the message depends on the server's language.
+        let error = error.as_db_error()?;
+        let has_changed = *error.code() == SqlState::FEATURE_NOT_SUPPORTED
+            && error.routine() == Some("RevalidateCachedQuery");
+        if !has_changed {
+            return None;
+        }
+        for statement in self.by_label.values_mut() {
+            statement.expires_at = Instant::now();
+        }
+        let message = format!("{doing}: the type of a column has changed");
+        Some(Failure::transient(message).code(RESULT_TYPE_CHANGED))
+    }
+}
