@@ -34,8 +34,8 @@
 //! | `BENCH_SERVER` | `oldest` selects the oldest supported PostgreSQL |
 //! | `BENCH_PROPERTIES` | librdkafka's properties, such as `linger.ms=20,compression.type=lz4` |
 //! | `BENCH_FAULT_SECONDS` | How long a destination rejects events in `parking/…` |
-//! | `BENCH_SECONDS` | How long tables are polled in `polling/…` and `tenants/…`, and latency is measured in `distant/…` |
-//! | `BENCH_IDLE_SECONDS` | How long topics are idle before the measurement of `distant/idle-topics` |
+//! | `BENCH_SECONDS` | How long tables are polled in `polling/…` and `tenants/…`, latency is measured in `distant/…`, and a constant load in `cost/…` |
+//! | `BENCH_IDLE_SECONDS` | How long topics are idle before the measurement of `distant/idle-topics`, and a relay before that of `cost/idle` and `cost/quiet` |
 //! | `BENCH_RATE` | The events per second of `distant/idle-topics` |
 
 #![allow(
@@ -66,6 +66,7 @@ mod support {
     mod pool;
     mod private_alertmanager;
     mod private_kafka;
+    mod private_pooler;
     mod private_postgres;
     mod private_rabbit;
     mod process;
@@ -89,6 +90,7 @@ mod support {
     pub(crate) use outage::{OutageFixture, OutageSink};
     pub(crate) use private_alertmanager::PrivateAlertmanager;
     pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka};
+    pub(crate) use private_pooler::PrivatePooler;
     pub(crate) use private_postgres::PrivatePostgres;
     pub(crate) use private_rabbit::PrivateRabbit;
     pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
@@ -124,6 +126,8 @@ mod child;
 mod compare;
 #[path = "relay/consumer.rs"]
 mod consumer;
+#[path = "relay/cost.rs"]
+mod cost;
 #[path = "relay/degraded.rs"]
 mod degraded;
 #[path = "relay/delay.rs"]
@@ -221,9 +225,9 @@ fn main() {
     runtime.block_on(async {
         let mut report = Report::new();
 
-        // The next five groups do not use the shared servers. If `BENCH_ONLY` selects only one of
-        // these groups, the program ends without starting those servers. `compare` and `outage` run
-        // only in that case.
+        // The next six groups do not use the shared servers. If `BENCH_ONLY` selects only one of
+        // these groups, the program ends without starting those servers. `compare`, `outage` and
+        // `cost` run only in that case.
         if report.selects_only("compare") {
             compare::run_selected(&mut report).await;
             return report.finish();
@@ -231,6 +235,12 @@ fn main() {
         if report.selects_only("outage") {
             outage::run_selected(&mut report).await;
             return report.finish();
+        }
+        if report.selects_only("cost") {
+            let failed_trials = cost::run_selected(&mut report);
+            report.finish();
+            assert!(failed_trials.is_empty(), "these trials have failed: {failed_trials:?}");
+            return;
         }
         if report.selects_only("catch-up") {
             catch_up::run_selected(&mut report).await;

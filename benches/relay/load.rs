@@ -52,10 +52,7 @@ impl Bench {
         namespace: Option<Namespace>,
         writes_backlogs: bool,
     ) -> Self {
-        let server = match std::env::var("BENCH_SERVER").as_deref() {
-            Ok("oldest") => Server::Oldest,
-            _ => Server::Newest,
-        };
+        let server = selected_server();
         let settings = [
             ("shared_buffers", "1GB"),
             ("max_wal_size", "20GB"),
@@ -129,6 +126,14 @@ impl Bench {
             slot,
             end_lsn: end,
         }
+    }
+}
+
+/// Returns the PostgreSQL version that `BENCH_SERVER` selects.
+pub(crate) fn selected_server() -> Server {
+    match std::env::var("BENCH_SERVER").as_deref() {
+        Ok("oldest") => Server::Oldest,
+        _ => Server::Newest,
     }
 }
 

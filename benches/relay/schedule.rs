@@ -15,7 +15,7 @@ use crate::report::Report;
 use crate::run::{drop_slot, wait_for_metric};
 use crate::steady;
 use crate::support::{Relay, Settings};
-use crate::usage::pids_matching;
+use crate::usage::{main_thread_cpu_seconds, pids_matching};
 
 /// The outbox table, whose schedule table is `pgoutbox.scheduled_timers`.
 const OUTBOX: &str = "timers";
@@ -182,14 +182,9 @@ async fn measure_idle_costs(bench: &Bench, settings: &Settings) -> IdleCosts {
 /// Returns the CPU seconds so far, by process ID, of the database's backends for the role
 /// `postgres`, which the relay uses.
 fn backend_cpu_seconds(bench: &Bench) -> std::collections::HashMap<u32, f64> {
-    let seconds = |pid| {
-        let schedstat = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
-        let cpu_nanos: f64 = schedstat.split(' ').next()?.parse().ok()?;
-        Some(cpu_nanos / 1e9)
-    };
     // A backend's process title contains its role, followed by its database.
     pids_matching(&format!("postgres {}", bench.database.name()))
         .into_iter()
-        .filter_map(|pid| Some((pid, seconds(pid)?)))
+        .filter_map(|pid| Some((pid, main_thread_cpu_seconds(pid)?)))
         .collect()
 }

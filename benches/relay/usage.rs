@@ -12,15 +12,35 @@ const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
 
 /// Returns the CPU seconds that a process has used so far, or `None` if it no longer exists.
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
+    // `utime` is field 14 in proc(5).
+    user_and_system_seconds(pid, 14)
+}
+
+/// Returns the CPU seconds of the children that a process has waited for, or `None` if it no longer
+/// exists.
+pub(crate) fn exited_children_cpu_seconds(pid: u32) -> Option<f64> {
+    // `cutime` is field 16 in proc(5).
+    user_and_system_seconds(pid, 16)
+}
+
+/// Returns the sum of a user time in `/proc/PID/stat`, and of the system time that follows it.
+fn user_and_system_seconds(pid: u32, user_field: usize) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The fields are counted from the end of the command name, which is in parentheses and can
-    // contain spaces.
+    // contain spaces. The first one after it is field 3.
     let (_, after_command) = stat.rsplit_once(')')?;
-    let fields: Vec<&str> = after_command.split_whitespace().collect();
-    // `utime` and `stime` are fields 14 and 15 in proc(5), and `fields` begins with field 3.
-    let user_ticks: u64 = fields.get(11)?.parse().ok()?;
-    let system_ticks: u64 = fields.get(12)?.parse().ok()?;
+    let mut fields = after_command.split_whitespace().skip(user_field - 3);
+    let user_ticks: u64 = fields.next()?.parse().ok()?;
+    let system_ticks: u64 = fields.next()?.parse().ok()?;
     Some((user_ticks + system_ticks) as f64 / CLOCK_TICKS_PER_SECOND)
+}
+
+/// Returns the CPU seconds of a process with one thread, such as a PostgreSQL backend, or `None` if
+/// it no longer exists. It is more precise than [`cpu_seconds`].
+pub(crate) fn main_thread_cpu_seconds(pid: u32) -> Option<f64> {
+    let schedstat = fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
+    let cpu_nanos: f64 = schedstat.split(' ').next()?.parse().ok()?;
+    Some(cpu_nanos / 1e9)
 }
 
 /// Returns the idle time of all cores so far, which shows whether a run has saturated the machine.
