@@ -384,9 +384,7 @@ async fn final_snapshot(
     view: &RelayView,
 ) -> Result<WalSnapshot, Failure> {
     let slot = &view.stored.row.slot;
-    // The query can also evaluate an SQL condition, which is not needed here.
-    let unused_condition = "true";
-    let (now, _condition_result) = read_snapshot(session, unused_condition).await?;
+    let now = read_snapshot(session).await?;
     require_no_messages(session, &config.source, view).await?;
     info!(slot, until = %now.wal_end, "draining the slot before the switch to polling");
     Ok(now)

@@ -4,6 +4,8 @@
 //! It finds out what the walsender is doing, and whether the server would treat the relay as a
 //! synchronous standby.
 
+use tokio_postgres::Row;
+
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -82,24 +84,34 @@ pub struct WalsenderSample {
 }
 
 impl WalsenderSample {
-    /// Takes a sample. It reads the walsender's activity only if its `pid` is given, because the
-    /// server copies the state of every backend to answer that.
+    /// Takes a sample. `pid` is as in [`Self::columns_sql`].
     pub async fn read(
         session: &SqlSession,
         application_name: &str,
         pid: Option<i32>,
     ) -> Result<Self, Failure> {
-        let activity = pid.map(WalsenderActivity::sql);
-        let sql = format!(
-            "SELECT current_setting('synchronous_standby_names'), {}, (pg_current_wal_lsn() - '0/0')::bigint,
-                    pg_size_bytes(current_setting('max_slot_wal_keep_size')),
-                    current_setting('neon.logical_replication_max_snap_files', true),
-                    CASE WHEN current_setting('synchronous_standby_names') <> '' THEN pg_current_snapshot()::text END,
-                    {SERVER_START_SQL}",
-            activity.as_deref().unwrap_or("NULL::text")
-        );
+        let sql = format!("SELECT {}", Self::columns_sql(pid));
         let row = session.query_one("checking the walsender", &sql, &[]).await?;
-        Ok(Self {
+        Ok(Self::from_row(&row, application_name))
+    }
+
+    /// Returns the select list of a sample. It reads the walsender's activity only if its `pid` is
+    /// given, because the server copies the state of every backend to answer that.
+    pub fn columns_sql(pid: Option<i32>) -> String {
+        let activity = pid.map(WalsenderActivity::sql);
+        format!(
+            "current_setting('synchronous_standby_names'), {}, (pg_current_wal_lsn() - '0/0')::bigint,
+             pg_size_bytes(current_setting('max_slot_wal_keep_size')),
+             current_setting('neon.logical_replication_max_snap_files', true),
+             CASE WHEN current_setting('synchronous_standby_names') <> '' THEN pg_current_snapshot()::text END,
+             {SERVER_START_SQL}",
+            activity.as_deref().unwrap_or("NULL::text")
+        )
+    }
+
+    /// Reads a row that begins with [`Self::columns_sql`].
+    pub fn from_row(row: &Row, application_name: &str) -> Self {
+        Self {
             is_synchronous: matching_standby_name(row.get(0), application_name).is_some(),
             snapshot: row.get(5),
             server_start: row.get(6),
@@ -108,7 +120,7 @@ impl WalsenderSample {
             // The value -1, which means unlimited, fails the conversion and becomes `None`.
             slot_limit: row.get::<_, i64>(3).try_into().ok(),
             max_snapshot_files: row.get::<_, Option<&str>>(4).and_then(|text| text.parse().ok()),
-        })
+        }
     }
 }
 

@@ -56,6 +56,8 @@ mod backfill;
 mod change;
 mod protocol;
 mod check;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +76,7 @@ pub use self::overlap::BackfillOverlap;
 pub use self::permit::{Permit, Protocol, ReaderProgress, ReopenReason, Urgency};
 use self::protocol::Fallbacks;
 pub use self::protocol::SlotSample;
+pub use self::schedule::QUIET_PAUSE;
 use self::schedule::Schedule;
 pub use self::stream::StreamState;
 pub use self::survey::{Survey, SurveyGoal, SurveyOutcome, SurveyRequest, SurveyStep, Writer};
@@ -165,7 +168,7 @@ impl Tracker {
             permit.overlap = Some(Arc::new(overlap));
         }
         Self {
-            checkpoints: Checkpoints::new(config.final_snapshot.clone()),
+            checkpoints: Checkpoints::new(&config),
             config: Arc::new(config),
             permit,
             reader_progress: ReaderProgress::default(),
@@ -217,10 +220,10 @@ impl Tracker {
         effects.wake_at = self.wake_at(now);
     }
 
-    /// Whether a non-urgent request for a check ([`Urgency::Routine`]) would have any effect. It
-    /// has none if one is already pending.
-    pub fn accepts_routine_request(&self) -> bool {
-        !self.schedule.has_routine_request()
+    /// Whether a request for a check would have any effect. It has none if one with the same
+    /// urgency is already pending.
+    pub fn accepts_request(&self, urgency: Urgency) -> bool {
+        !self.schedule.has_request(urgency)
     }
 
     /// Returns when the next [`Input::Tick`] is needed, or `None` while the tracker waits for a
@@ -231,14 +234,33 @@ impl Tracker {
             Some(Closing::AwaitingStream { .. }) => Some(now + schedule::MIN_PAUSE),
             Some(_) => None,
             None => {
-                // Checks run more often while there will soon be a checkpoint to store, or a pinned
-                // table awaits a survey or a new session.
-                let is_busy = self.permit.has_state
-                    && (self.checkpoints.is_busy(self.reader_progress.transactions)
-                        || self.pinned.is_busy());
-                self.schedule.next_check(self.config.interval, self.catalog.tables.len(), is_busy)
+                let next_check = self.next_check(now)?;
+                // New events and confirmations can bring the work forward, but they do not wake the
+                // driver. A tick runs no query unless a check is due.
+                let next_tick = self.work_at(now).map(|_| now + self.routine_pause());
+                Some(next_tick.map_or(next_check, |at| at.min(next_check)))
             }
         }
+    }
+
+    fn next_check(&self, now: Instant) -> Option<Instant> {
+        self.schedule.next_check(&self.config, self.routine_pause(), self.work_at(now))
+    }
+
+    fn routine_pause(&self) -> Duration {
+        schedule::routine_pause(self.catalog.tables.len())
+    }
+
+    /// Returns from when a check is needed to take or store a snapshot, or because a pinned table
+    /// awaits a survey or a new session. Returns `None` if there is no such work.
+    fn work_at(&self, now: Instant) -> Option<Instant> {
+        if !self.permit.has_state {
+            return None;
+        }
+        if self.pinned.is_busy() {
+            return Some(now);
+        }
+        self.checkpoints.work_at(now, &self.reader_progress, self.confirmed)
     }
 
     fn on_tick(&mut self, now: Instant, effects: &mut Effects) {
@@ -255,7 +277,9 @@ impl Tracker {
                 // means that there is no position to confirm.
                 effects.final_position = Some(Lsn::ZERO);
             }
-            None if self.wake_at(now).is_some_and(|at| at <= now) => self.begin_check(now, effects),
+            None if self.next_check(now).is_some_and(|at| at <= now) => {
+                self.begin_check(now, effects);
+            }
             _ => {}
         }
     }
@@ -293,35 +317,5 @@ impl Tracker {
         self.permit.state_error = (is_recurring && is_lasting).then(|| failure.clone());
         self.permit.is_unwritable = self.consecutive_failures > 1;
         self.permit.failure = Some(failure);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Config;
-
-    #[test]
-    fn a_transient_failure_is_reported_only_once_it_lasts() {
-        let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders}}";
-        let source = Config::parse(text, /* file */ None, /* env */ &|_| None)
-            .unwrap()
-            .postgres()
-            .unwrap()
-            .source;
-        let config = TrackerConfig {
-            source,
-            role: String::new(),
-            interval: Duration::ZERO,
-            final_snapshot: None,
-        };
-        let mut tracker = Tracker::new(config, Some(OwnedState::empty()));
-        let start = Instant::now();
-        let is_reported_after_seconds = |seconds| {
-            let input = Input::Failed(Failure::transient("too many connections"));
-            tracker.step(start + Duration::from_secs(seconds), input, &mut Effects::default());
-            tracker.permit.state_error.is_some()
-        };
-        assert_eq!([0, 1, 59, 60].map(is_reported_after_seconds), [false, false, false, true]);
     }
 }

@@ -127,6 +127,9 @@ pub enum Action {
     DelayStart(usize),
     /// The next write of receipts fails permanently.
     FailReceipts,
+    /// The relay restarts with production's quiet pause. Until then, it always checks as often as a
+    /// busy relay, so that short histories reach many checks.
+    UseQuietPause,
 
     /// The reader takes up to this many messages, or a backfill reads a page.
     Read(usize),

@@ -112,7 +112,7 @@ pub fn history(seed: u64) -> Vec<Action> {
         rng,
     };
 
-    let mut actions = Vec::new();
+    let mut actions = if seed.is_multiple_of(2) { vec![Action::UseQuietPause] } else { Vec::new() };
     let gap_probability = pick(&mut generator.rng, &[0.0, 0.01, 0.04]);
     let restart_probability = pick(&mut generator.rng, &[0.0, 0.0, 0.03]);
     let lost_slot_probability = pick(&mut generator.rng, &[0.0, 0.0, 0.04]);

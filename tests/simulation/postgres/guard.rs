@@ -83,7 +83,13 @@ impl Guard {
             source.streams_large_transactions = false;
         }
         let protocol = if source.streams_large_transactions { Protocol::V2 } else { Protocol::V1 };
-        let config = TrackerConfig { source, role: "relay".to_owned(), interval, final_snapshot };
+        let config = TrackerConfig {
+            source,
+            role: "relay".to_owned(),
+            interval,
+            quiet_pause: world.quiet_pause,
+            final_snapshot,
+        };
 
         let mut guard = Self {
             reader_progress: ReaderProgress { protocol, ..ReaderProgress::default() },

@@ -80,6 +80,8 @@ pub struct World<'h> {
     start_delay: usize,
     pub stores_receipts: bool,
     pub fails_next_receipt_write: bool,
+    /// The time between the tracker's checks while few or no events arrive.
+    pub quiet_pause: Duration,
     /// The receipts that the current process could not write, and whose rows the stored state does
     /// not exempt yet.
     pub discarded_receipts: DiscardedReceipts,
@@ -158,6 +160,7 @@ impl<'h> World<'h> {
             start_delay: 0,
             stores_receipts: true,
             fails_next_receipt_write: false,
+            quiet_pause: Duration::from_millis(300),
             discarded_receipts: DiscardedReceipts::default(),
             has_discarded_receipts: false,
             coverage: Coverage::default(),
@@ -413,6 +416,10 @@ impl<'h> World<'h> {
             }
             Action::DelayStart(actions) => self.start_delay = actions,
             Action::FailReceipts => self.fails_next_receipt_write = true,
+            Action::UseQuietPause => {
+                self.quiet_pause = Duration::from_secs(2);
+                return Some(Exit::Process);
+            }
             Action::Wait(millis) => {
                 self.now.instant += Duration::from_millis(millis);
                 self.now.wall =

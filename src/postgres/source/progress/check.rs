@@ -81,6 +81,8 @@ pub(super) struct Check {
     pub(super) settled: Option<Lsn>,
     /// How many transactions with events the reader had read.
     pub(super) transactions: u64,
+    /// How many events the reader had read.
+    pub(super) events: u64,
     pub(super) snapshot: WalSnapshot,
     has_read_catalog: bool,
     has_written: bool,
@@ -113,6 +115,7 @@ impl Tracker {
             reconnects: self.reader_progress.reconnects,
             settled: Some(self.reader_progress.settled(self.confirmed)),
             transactions: self.reader_progress.transactions,
+            events: self.reader_progress.events,
             snapshot: WalSnapshot::default(),
             has_read_catalog: false,
             has_written: false,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::Check;
+use super::{Check, ReaderProgress, TrackerConfig};
 use crate::postgres::store::OwnTransactions;
 use crate::postgres::table::Progress;
 use crate::primitives::lsn::Lsn;
@@ -19,6 +19,8 @@ use crate::primitives::timestamp::Timestamp;
 
 /// The least time between two snapshots that become pending.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
+/// With fewer events than this since the last snapshot, the next one waits for the quiet pause.
+const MANY_EVENTS: u64 = 50;
 /// The least time between two reads of the tables' statistics.
 const STATISTICS_INTERVAL: Duration = Duration::from_secs(5);
 /// Even without events, a new snapshot is stored once the server has run this many transactions.
@@ -46,12 +48,16 @@ pub(super) struct Checkpoints {
     /// Whether the session finishes the slot, and so stores only the snapshot that it started
     /// with.
     finishes_slot: bool,
+    /// See [`TrackerConfig::quiet_pause`].
+    quiet_pause: Duration,
     /// The snapshot that waits for the stream, or for its write.
     pending: Option<WalSnapshot>,
     /// When a snapshot last became pending.
     taken_at: Option<Instant>,
     /// How many transactions with events the reader had read at `taken_at`.
     transactions: u64,
+    /// How many events the reader had read at `taken_at`.
+    events: u64,
     /// Snapshots are stored until the `horizon` of [`Progress`] reaches this ID, because a row
     /// without an `xid` value counts as processed only below the horizon. This is the `xmax` of
     /// the last snapshot that saw new rows.
@@ -69,15 +75,37 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// `final_snapshot` is the snapshot at which the session ends, if it finishes the slot.
-    pub(super) fn new(final_snapshot: Option<WalSnapshot>) -> Self {
-        Self { finishes_slot: final_snapshot.is_some(), pending: final_snapshot, ..Self::default() }
+    pub(super) fn new(config: &TrackerConfig) -> Self {
+        Self {
+            finishes_slot: config.final_snapshot.is_some(),
+            quiet_pause: config.quiet_pause,
+            pending: config.final_snapshot.clone(),
+            ..Self::default()
+        }
     }
 
-    /// Whether there will soon be a snapshot to store. `transactions` is the reader's count of
-    /// transactions with events.
-    pub(super) fn is_busy(&self, transactions: u64) -> bool {
-        self.pending.is_some() || transactions != self.transactions
+    /// Returns from when checks are needed to take or store a snapshot, or `None` if all events are
+    /// covered by the stored one. `confirmed` is the position that the relay has confirmed.
+    pub(super) fn work_at(
+        &self,
+        now: Instant,
+        reader: &ReaderProgress,
+        confirmed: Lsn,
+    ) -> Option<Instant> {
+        if self.pending.is_none() && reader.transactions == self.transactions {
+            return None;
+        }
+        let can_store =
+            self.pending.as_ref().is_some_and(|it| it.wal_end <= reader.settled(confirmed));
+        if can_store || self.has_many_events(reader.events) {
+            return Some(now);
+        }
+        Some(self.taken_at.map_or(now, |at| at + self.quiet_pause))
+    }
+
+    /// `events` is the reader's count of events.
+    fn has_many_events(&self, events: u64) -> bool {
+        events >= self.events + MANY_EVENTS
     }
 
     /// Whether the session finishes the slot, and no longer waits for the snapshot that it started
@@ -109,8 +137,8 @@ impl Checkpoints {
     ///
     /// The check's snapshot becomes pending if it covers more rows, unless an earlier one still
     /// waits: under load, the stream would never reach a snapshot that is always replaced.
-    /// `is_final` waives [`SNAPSHOT_INTERVAL`] for a clean stop. `stored` is the progress that is
-    /// stored now.
+    /// `is_final` waives the time between two snapshots for a clean stop. `stored` is the progress
+    /// that is stored now.
     pub(super) fn snapshot_to_store(
         &mut self,
         now: Instant,
@@ -123,7 +151,12 @@ impl Checkpoints {
             check.settled.is_some_and(|settled| snapshot.wal_end <= settled)
         };
         let settled_snapshot = self.pending.clone().filter(is_settled);
-        let is_due = is_final || self.taken_at.is_none_or(|at| now >= at + SNAPSHOT_INTERVAL);
+        let interval = if self.has_many_events(check.events) {
+            SNAPSHOT_INTERVAL
+        } else {
+            SNAPSHOT_INTERVAL.max(self.quiet_pause)
+        };
+        let is_due = is_final || self.taken_at.is_none_or(|at| now >= at + interval);
         let is_waiting = self.pending.is_some() && settled_snapshot.is_none();
         let has_events = check.transactions != self.transactions;
         if self.finishes_slot
@@ -135,6 +168,7 @@ impl Checkpoints {
         }
 
         self.transactions = check.transactions;
+        self.events = check.events;
         self.taken_at = Some(now);
         // If the new snapshot is already settled, it is stored and the earlier one never is.
         // Without events of its own, the new snapshot therefore inherits the earlier one's

@@ -28,6 +28,9 @@ pub struct TrackerConfig {
     pub role: String,
     /// The time between checks while nothing requires one.
     pub interval: Duration,
+    /// The time between checks for the advance of the WAL, and between snapshots, while few or no
+    /// events arrive.
+    pub quiet_pause: Duration,
     /// The snapshot at which the session ends, if it finishes the slot.
     pub final_snapshot: Option<WalSnapshot>,
 }

@@ -32,6 +32,8 @@ pub struct ReaderProgress {
     pub last_event_end: Lsn,
     /// How many transactions with events the reader has read.
     pub transactions: u64,
+    /// How many events the reader has read.
+    pub events: u64,
     /// Since when the reader has been waiting at the gate, or at [`Permit::stream_until`].
     pub blocked_since: Option<Instant>,
     /// The OID of the relation whose row waits at the gate, if that relation is among
@@ -152,6 +154,8 @@ pub enum ReopenReason {
 /// How soon a check is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
+    /// The WAL has advanced without an event, so only the slot's position waits for the check.
+    Deferred,
     Routine,
     /// The reader is waiting for the check, or a survey has a new outcome.
     Immediate,

@@ -244,6 +244,7 @@ impl StreamState {
         mut event: OutboxEvent,
         transaction: &Transaction,
     ) -> Option<Change> {
+        self.reader_progress.events += 1;
         if self.permit.watched.contains(&relation) {
             self.reader_progress.watched_digests.push(digest(&event));
         }
@@ -251,6 +252,11 @@ impl StreamState {
             self.held_shapes.mark(relation, &mut event);
         }
         self.overlap.classify(event, transaction)
+    }
+
+    /// Counts a logical message that is an event.
+    pub fn on_logical_message(&mut self) {
+        self.reader_progress.events += 1;
     }
 
     /// Returns the next idle position for the relay, up to the point at which a check has verified
@@ -304,7 +310,7 @@ impl StreamState {
     /// Records an idle position, and requests the check that must precede its confirmation.
     fn note_idle(&mut self, position: Lsn) {
         self.reader_progress.idle_position = self.reader_progress.idle_position.max(position);
-        self.request_check(Urgency::Routine);
+        self.request_check(Urgency::Deferred);
     }
 }
 

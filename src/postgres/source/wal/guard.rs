@@ -11,19 +11,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 
 use super::Subscription;
-use super::link::{Link, WalsenderObservation};
+use super::link::Link;
 use super::queries::Queries;
 use crate::outbox::Position;
 use crate::postgres::client::{CANNOT_CONNECT_NOW, Limits, SqlSession, renew_after};
-use crate::postgres::replication::walsender::WalsenderSample;
 use crate::postgres::source::progress::{
-    BackfillOverlap, Effects, Input, OwnedState, Tracker, TrackerConfig, Urgency,
+    BackfillOverlap, Effects, Input, OwnedState, QUIET_PAUSE, Tracker, TrackerConfig, Urgency,
 };
 use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::StateOwner;
@@ -75,6 +73,7 @@ impl Guard {
             source: source.clone(),
             role: settings.user.clone(),
             interval: *interval,
+            quiet_pause: QUIET_PAUSE.min(*interval),
             final_snapshot: final_snapshot.clone(),
         };
 
@@ -93,7 +92,7 @@ impl Guard {
         let (state, owned) = owned.map(split).unzip();
 
         let mut guard = Self {
-            queries: Queries { subscription: Arc::clone(&subscription), owned },
+            queries: Queries::new(Arc::clone(&subscription), Arc::clone(&link), owned),
             subscription,
             link,
             confirmed,
@@ -182,8 +181,11 @@ impl Guard {
                 () = self.link.immediate_check.notified() => Input::CheckRequested(Urgency::Immediate),
                 // A busy reader requests a check with every keepalive, so ignore further requests
                 // while one is pending.
-                () = self.link.routine_check.notified(), if self.tracker.accepts_routine_request() => {
+                () = self.link.routine_check.notified(), if self.tracker.accepts_request(Urgency::Routine) => {
                     Input::CheckRequested(Urgency::Routine)
+                }
+                () = self.link.deferred_check.notified(), if self.tracker.accepts_request(Urgency::Deferred) => {
+                    Input::CheckRequested(Urgency::Deferred)
                 }
             };
         }
@@ -204,31 +206,18 @@ impl Guard {
         }
     }
 
-    /// Runs the check that is due, if any. In the same round trip, it first finds out three things
-    /// for the reader and the relay:
-    ///
-    /// - whether `synchronous_standby_names` is set, and whether it matches the relay;
-    /// - where the WAL ends, to compare the slot's lag with the WAL budget;
-    /// - what the walsender is doing, if the reader has asked.
+    /// Runs the check that is due, if any.
     async fn check(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.effects.query.is_none() {
             return Ok(());
         }
-        let link = Arc::clone(&self.link);
-        let subscription = Arc::clone(&self.subscription);
-        let sampling = async {
-            let pid = link.walsender_to_observe.lock().take();
-            let at = Instant::now();
-            let sample =
-                WalsenderSample::read(session, &subscription.application_name, pid).await?;
-            link.standbys.record(&sample, at)?;
-            *link.retained_wal.lock() = subscription.budget.retained_wal(&sample);
-            if let (Some(pid), Some(activity)) = (pid, sample.activity) {
-                *link.observation.lock() = Some(WalsenderObservation { pid, activity, at });
-            }
-            Ok(())
-        };
-        try_join(sampling, Box::pin(self.run_queries(session))).await.map(drop)
+        // The reader needs a sample of the walsender from every check. The snapshot's statement
+        // takes one, but it needs the stored state, which may be why the last check has failed.
+        let has_failed = self.link.permit.borrow().failure.is_some();
+        if has_failed || self.queries.owned.is_none() {
+            self.queries.sample_walsender(session).await?;
+        }
+        Box::pin(self.run_queries(session)).await
     }
 
     async fn run_queries(&mut self, session: &SqlSession) -> Result<(), Failure> {

@@ -3,18 +3,22 @@
 
 use std::sync::Arc;
 
-use serde::Deserialize;
+use tokio::time::Instant;
 
 use super::Subscription;
-use crate::postgres::client::{SqlSession, functions};
+use super::link::{Link, WalsenderObservation};
+use crate::postgres::client::{Limits, Recurring, SqlSession, functions};
 use crate::postgres::replication::publication::{self, Coverage, coverage};
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::walsender::WalsenderSample;
 use crate::postgres::source::progress::{Query, Response, WalSnapshot};
 use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::StateOwner;
 use crate::postgres::store::relay_row::relays;
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::failure::Failure;
+
+const READING_SNAPSHOT: &str = "reading the server's position";
 
 /// Sums the statistics counters of inserted and updated rows over the relations with the OIDs in
 /// `$1`.
@@ -37,21 +41,27 @@ LEFT JOIN pg_replication_slots ON slot_name = $1::text::name";
 /// Runs the tracker's queries for one session.
 #[derive(Debug)]
 pub(super) struct Queries {
-    pub(super) subscription: Arc<Subscription>,
+    subscription: Arc<Subscription>,
+    link: Arc<Link>,
     /// The right to write the stored state, and the background surveys that measure backfills. It
     /// is `None` if the session stores nothing, because its slot is temporary.
     pub(super) owned: Option<(StateOwner, Surveys)>,
-}
-
-#[derive(Deserialize)]
-struct SnapshotRow {
-    #[serde(flatten)]
-    snapshot: WalSnapshot,
-    /// The value of the caller's SQL condition.
-    holds: bool,
+    /// The catalog that was found up to date since the last snapshot, if any. The next check will
+    /// probably ask again, so its snapshot's statement reads the signature too.
+    verified_catalog: Option<Arc<Catalog>>,
+    /// That catalog, and the signature that was read with the latest snapshot.
+    sampled_signature: Option<(Arc<Catalog>, String)>,
 }
 
 impl Queries {
+    pub(super) fn new(
+        subscription: Arc<Subscription>,
+        link: Arc<Link>,
+        owned: Option<(StateOwner, Surveys)>,
+    ) -> Self {
+        Self { subscription, link, owned, verified_catalog: None, sampled_signature: None }
+    }
+
     /// Runs one query. Safe to cancel.
     pub(super) async fn run(
         &mut self,
@@ -72,19 +82,31 @@ impl Queries {
             }
             Query::Snapshot => {
                 let (owner, _) = owned?;
-                let (snapshot, is_still_owner) =
-                    read_snapshot(session, &owner.claim.has_epoch_sql()).await?;
-                if !is_still_owner {
-                    return Err(owner.fencing_failure(session).await);
-                }
+                let catalog = self.verified_catalog.take();
+                let (snapshot, signature) = sample_with_snapshot(
+                    &self.subscription,
+                    &self.link,
+                    session,
+                    owner,
+                    catalog.as_deref(),
+                )
+                .await?;
+                self.sampled_signature = catalog.zip(signature);
                 Response::Snapshot(snapshot)
             }
             // The response is a new catalog, or `None` if `current` is up to date. `known` has the
             // OIDs of the tables that the relay has on record, which may have been renamed.
             Query::Catalog { current, known } => {
-                if current.is_stale(session, source).await? {
+                let is_stale = match self.sampled_signature.take() {
+                    Some((catalog, signature)) if Arc::ptr_eq(&catalog, &current) => {
+                        current.is_stale_at(&signature)
+                    }
+                    _ => current.is_stale(session, source).await?,
+                };
+                if is_stale {
                     Response::Catalog(Some(Catalog::read(session, source, known).await?))
                 } else {
+                    self.verified_catalog = Some(current);
                     Response::Catalog(None)
                 }
             }
@@ -122,22 +144,94 @@ impl Queries {
             Query::WalEnd => Response::WalEnd(functions::wal_end(session).await?),
         })
     }
+
+    /// Samples the walsender without a snapshot, so that it works without the stored state.
+    pub(super) async fn sample_walsender(&self, session: &SqlSession) -> Result<(), Failure> {
+        let pid = self.link.walsender_to_observe.lock().take();
+        let at = Instant::now();
+        let sample =
+            WalsenderSample::read(session, &self.subscription.application_name, pid).await?;
+        share_sample(&self.subscription, &self.link, &sample, pid, at)
+    }
 }
 
-/// Reads a snapshot and the end of the WAL, and returns them with the value of the SQL `condition`.
-/// The snapshot is the statement's own, so every commit that it sees precedes that end.
-pub async fn read_snapshot(
+/// Takes a snapshot, samples the walsender, and reads the current signature for `catalog` if one is
+/// given, all in one statement. Fails if `owner` is fenced.
+async fn sample_with_snapshot(
+    subscription: &Subscription,
+    link: &Link,
     session: &SqlSession,
-    condition: &str,
-) -> Result<(WalSnapshot, bool), Failure> {
-    let error_context = "reading the server's position";
+    owner: &StateOwner,
+    catalog: Option<&Catalog>,
+) -> Result<(WalSnapshot, Option<String>), Failure> {
+    let pid = link.walsender_to_observe.lock().take();
+    let signature = catalog.map(|it| it.signature_sql(&subscription.source));
     let sql = format!(
-        "SELECT {} AS progress, pg_current_wal_insert_lsn() AS wal_end, now()::text AS at, \
-         now() AS server_time, {condition} AS holds",
-        Progress::CURRENT_SQL
+        "SELECT {}, {} AS wal_snapshot, {} AS is_owner, ({}\n) AS signature",
+        WalsenderSample::columns_sql(pid),
+        snapshot_sql(),
+        owner.claim.has_epoch_sql(),
+        signature.as_deref().unwrap_or("NULL::text")
     );
-    let row: Option<SnapshotRow> = session.read(error_context, &sql, &[]).await?.pop();
-    row.map(|row| (row.snapshot, row.holds)).ok_or_else(|| Failure::transient(error_context))
+    // A session keeps one statement for each label, so each variant has its own.
+    let label = match (pid, catalog) {
+        (None, None) => "check",
+        (None, Some(_)) => "check_catalog",
+        (Some(_), None) => "check_walsender",
+        (Some(_), Some(_)) => "check_walsender_catalog",
+    };
+    let statement = Recurring::new(session, label);
+    let sql = statement.into_sql(session, READING_SNAPSHOT, Limits::INHERITED, sql).await?;
+
+    let at = Instant::now();
+    let row = session.query_one(READING_SNAPSHOT, &sql, &[]).await?;
+    if !row.get::<_, bool>("is_owner") {
+        return Err(owner.fencing_failure(session).await);
+    }
+    let sample = WalsenderSample::from_row(&row, &subscription.application_name);
+    share_sample(subscription, link, &sample, pid, at)?;
+    Ok((parse_snapshot(row.get("wal_snapshot"))?, row.get("signature")))
+}
+
+/// Tells the reader and the relay what a sample, whose query was sent at `at`, has found:
+///
+/// - whether `synchronous_standby_names` is set, and whether it matches the relay;
+/// - where the WAL ends, to compare the slot's lag with the WAL budget;
+/// - what the walsender `pid` is doing, if the reader has asked.
+fn share_sample(
+    subscription: &Subscription,
+    link: &Link,
+    sample: &WalsenderSample,
+    pid: Option<i32>,
+    at: Instant,
+) -> Result<(), Failure> {
+    link.standbys.record(sample, at)?;
+    *link.retained_wal.lock() = subscription.budget.retained_wal(sample);
+    if let (Some(pid), Some(activity)) = (pid, sample.activity) {
+        *link.observation.lock() = Some(WalsenderObservation { pid, activity, at });
+    }
+    Ok(())
+}
+
+/// Reads a snapshot and the end of the WAL.
+pub async fn read_snapshot(session: &SqlSession) -> Result<WalSnapshot, Failure> {
+    let sql = format!("SELECT {}", snapshot_sql());
+    let row = session.query_one(READING_SNAPSHOT, &sql, &[]).await?;
+    parse_snapshot(row.get(0))
+}
+
+/// Returns an SQL expression for a [`WalSnapshot`] as JSON. The snapshot is the statement's own, so
+/// every commit that it sees precedes the end of the WAL.
+fn snapshot_sql() -> String {
+    format!(
+        "json_build_object('progress', {}, 'wal_end', pg_current_wal_insert_lsn(), \
+         'at', now()::text, 'server_time', now())::text",
+        Progress::CURRENT_SQL
+    )
+}
+
+fn parse_snapshot(json: &str) -> Result<WalSnapshot, Failure> {
+    serde_json::from_str(json).map_err(|error| Failure::definite(READING_SNAPSHOT).cause(error))
 }
 
 /// Finds out what the publication omits. A table that is created or dropped between two statements

@@ -200,6 +200,7 @@ impl Reader {
             return Ok(());
         };
         if message.is_transactional {
+            self.progress.on_logical_message();
             self.wait_for_standbys()?;
             return if self.halted { Ok(()) } else { self.queue_event(Change::Event(event)) };
         }
