@@ -7,10 +7,10 @@
 //! monitor counts its unprocessed rows instead.
 //!
 //! The monitor lives as long as the process, and does not depend on a running session. It therefore
-//! also reports on a relay that stands by, is halted or cannot start. Before each sample, it also
-//! rereads the pauses of the sinks and the stored token. If a sample finds an open resend, the
-//! monitor wakes the resend worker. Between samples, it lends its connection to the
-//! [`InstanceFollower`].
+//! also reports on a relay that stands by, is halted or cannot start. Before each sample, another
+//! statement reads the relay's rows, including the pauses of the sinks and the stored token. If a
+//! sample finds an open resend, the monitor wakes the resend worker. Between samples, it lends its
+//! connection to the [`InstanceFollower`].
 //!
 //! An *outage* is a period in which a sink accepts no events. The *WAL budget* is the lag beyond
 //! which the relay then parks the waiting events, which *releases* its slot to advance.
@@ -73,6 +73,7 @@ use crate::postgres::replication::walsender::matching_standby_name;
 use crate::postgres::store::extra_row::instances::InstanceFollower;
 use crate::postgres::store::extra_row::pause::PauseFollower;
 use crate::postgres::store::extra_row::token;
+use crate::postgres::store::sample::{StoreSample, StoreSampler};
 use crate::postgres::store::shards::members::{Members, SetStatus};
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
@@ -176,6 +177,27 @@ impl MonitoredRelay {
         }
     }
 
+    /// Passes the pauses and the token in `store` on to the relay. `reads_before` is as in
+    /// [`PauseFollower::synchronize`].
+    async fn follow_store(
+        &self,
+        session: &SqlSession,
+        store: Option<&StoreSample>,
+        reads_before: u64,
+    ) {
+        match store.map(|it| &it.pauses) {
+            Some(Ok(pauses)) => {
+                self.pauses.synchronize(session, pauses.clone(), reads_before).await;
+            }
+            Some(Err(failure)) => debug!(%failure, "cannot check for paused sinks"),
+            None => {}
+        }
+        match store.map(|it| &it.token) {
+            Some(Ok(Some(token))) => self.instances.channel.set_stored_token(Some(token.clone())),
+            _ => self.refresh_token(session).await,
+        }
+    }
+
     /// Reads the stored token, and creates it if it is missing. After a failure, the relay keeps
     /// the one that it knows.
     async fn refresh_token(&self, session: &SqlSession) {
@@ -231,6 +253,7 @@ async fn until_pauses_applied(drained_revision: &mut Receiver<Option<u64>>) {
 struct Monitor {
     reports: Sender<SlotReport>,
     watcher: Watcher,
+    store: StoreSampler,
     tables: TableMonitor,
     spill: SpillFiles,
     wal_lister: WalLister,
@@ -252,6 +275,7 @@ impl Monitor {
                 monitored.config.monitor.clone(),
                 monitored.settings.user.clone(),
             ),
+            store: StoreSampler::default(),
             tables: TableMonitor::default(),
             spill: SpillFiles::default(),
             wal_lister: WalLister::default(),
@@ -283,6 +307,7 @@ impl Monitor {
                 self.watcher = Watcher::new(config, role);
             }
             monitored = next;
+            self.store = StoreSampler::default();
             self.tables = TableMonitor::default();
         }
     }
@@ -361,15 +386,22 @@ impl Monitor {
                 ticks.reset();
             }
 
-            monitored.pauses.synchronize(session).await;
-            Box::pin(monitored.refresh_token(session)).await;
             Box::pin(monitored.instances.exchange_if_due(session, &monitored.requests)).await;
 
             // The state is read first, because it may change while the server answers.
             let state = relay.borrow().state.name();
+            let reads_before = monitored.pauses.finished_reads();
+            let reading = Box::pin(self.store.sample(session, &monitored.config.source));
+            let timed_out = |_| Failure::transient("reading `pgoutbox.relay`: timed out");
+            let store = timeout(SAMPLE_TIMEOUT, reading).await.map_err(timed_out)?;
+            if let Ok(store) = &store {
+                Box::pin(monitored.follow_store(session, store.as_ref(), reads_before)).await;
+            }
             let sampled = match &slot_sampler {
-                Some(sampler) => self.sample_slot(monitored, session, sampler).await,
-                None => self.sample_polled_tables(monitored, session).await,
+                Some(sampler) => {
+                    Box::pin(self.sample_slot(monitored, session, sampler, store)).await
+                }
+                None => Box::pin(self.sample_polled_tables(monitored, session, store)).await,
             };
             // A resend must start even if a later query of the sample has failed.
             if self.tables.resend.is_some() {
@@ -427,12 +459,16 @@ impl Monitor {
         &mut self,
         monitored: &MonitoredRelay,
         session: &SqlSession,
+        store: Result<Option<StoreSample>, Failure>,
     ) -> Result<(), Failure> {
         let config = &monitored.config;
+        let shards = set_status(&store);
         let sampled_at = Some(Timestamp::now());
-        let counted =
-            timeout(SAMPLE_TIMEOUT, self.tables.sample(session, config, &monitored.settings.user))
-                .await;
+        let counted = timeout(
+            SAMPLE_TIMEOUT,
+            self.tables.sample(session, config, &monitored.settings.user, store),
+        )
+        .await;
         let timed_out = |_| Failure::transient("counting unprocessed rows: timed out");
         let (gaps, backlog) = counted.map_err(timed_out)??;
 
@@ -450,7 +486,7 @@ impl Monitor {
             incomplete_keys: self.tables.incomplete_keys.clone(),
             columns: self.tables.columns.report.clone(),
             schedules: self.tables.schedules.clone(),
-            shards: read_shard_statuses(session, config).await?,
+            shards: shards?,
             // The inbox is the optional table in which consumers detect duplicates.
             inbox_duplicates: inbox_duplicates(session).await?,
             ..SlotReport::default()
@@ -470,9 +506,13 @@ impl Monitor {
         monitored: &MonitoredRelay,
         session: &SqlSession,
         sampler: &SlotSampler,
+        store: Result<Option<StoreSample>, Failure>,
     ) -> Result<(), Failure> {
-        let report =
-            timeout(SAMPLE_TIMEOUT, self.build_slot_report(monitored, session, sampler)).await;
+        let report = timeout(
+            SAMPLE_TIMEOUT,
+            Box::pin(self.build_slot_report(monitored, session, sampler, store)),
+        )
+        .await;
         let timed_out = |_| Failure::transient("querying slot status: timed out");
         self.send_report(report.map_err(timed_out)??);
         Ok(())
@@ -484,12 +524,15 @@ impl Monitor {
         monitored: &MonitoredRelay,
         session: &SqlSession,
         sampler: &SlotSampler,
+        store: Result<Option<StoreSample>, Failure>,
     ) -> Result<SlotReport, Failure> {
         let relay = monitored.relay.borrow().clone();
+        let shards = set_status(&store);
         // A relay that starts with a backfill creates its slot only when that backfill ends. If the
         // slot were sampled before the tables, the backfill could end in between, and the
         // report would show neither a slot nor a backfill.
-        let tables = self.tables.sample(session, &monitored.config, &monitored.settings.user).await;
+        let tables =
+            self.tables.sample(session, &monitored.config, &monitored.settings.user, store).await;
         let mut sample = sampler
             .sample(session, relay.slot.as_deref(), monitored.config.monitor.all_slots)
             .await?;
@@ -552,10 +595,7 @@ impl Monitor {
         report.columns.clone_from(&self.tables.columns.report);
         report.schedules.clone_from(&self.tables.schedules);
         report.standbys = self.check_standbys(monitored, session, report.slot.as_ref()).await;
-        report.shards = match read_shard_statuses(session, &monitored.config).await {
-            Ok(status) => status,
-            Err(_) => self.reports.borrow().shards.clone(),
-        };
+        report.shards = shards.unwrap_or_else(|_| self.reports.borrow().shards.clone());
         Ok(report)
     }
 
@@ -630,12 +670,10 @@ pub async fn read_slots(settings: &Settings) -> Result<Vec<SlotStatistics>, Fail
     Ok(sampler.sample(&session, own_slot, includes_all_slots).await?.report.other_slots)
 }
 
-async fn read_shard_statuses(
-    session: &SqlSession,
-    config: &Config<PostgresConfig>,
-) -> Result<Option<SetStatus>, Failure> {
-    let Some(set) = &config.source.sharding.set_name else { return Ok(None) };
-    Ok(Members::read(session, set).await?.status())
+/// Summarizes the set of shards in `store`, if the relay belongs to one.
+fn set_status(store: &Result<Option<StoreSample>, Failure>) -> Result<Option<SetStatus>, Failure> {
+    let Some(store) = store.as_ref().map_err(Failure::clone)? else { return Ok(None) };
+    store.members.as_ref().map(Members::status).map_err(Failure::clone)
 }
 
 /// Returns the current danger if it must be logged. A danger that appears is subject to the rate

@@ -40,6 +40,7 @@
 //! | `backlog` | What has not been sent |
 //! | `deployment` | Whether a trial may use a slot and its state |
 //! | `shards` | The members of a set of shards, and their consistency |
+//! | `sample` | All that the monitor reads from `pgoutbox.relay`, in one statement |
 
 mod schema;
 pub mod format;
@@ -55,6 +56,7 @@ pub mod session;
 mod backlog;
 pub mod deployment;
 pub mod shards;
+pub mod sample;
 
 pub use backlog::committed::CommittedRows;
 pub use backlog::gaps::TableGap;

@@ -19,6 +19,8 @@ pub(super) struct SpillFiles {
     bytes: Option<u64>,
     /// When `bytes` expires. `None` before the first listing.
     next_listing: Option<Instant>,
+    /// How many bytes the slot had ever spilled at the last listing.
+    spilled_total: Option<u64>,
 }
 
 impl SpillFiles {
@@ -30,7 +32,11 @@ impl SpillFiles {
         slot: &SlotStatistics,
     ) -> Option<u64> {
         let began = Instant::now();
-        if self.next_listing.is_none_or(|at| at <= began) {
+        let spilled_total = slot.decoding.as_ref().and_then(|it| it.get("spilled_bytes")).copied();
+        // The server counts every spill, so no file can appear while that count stands still.
+        let is_still_empty = self.bytes == Some(0) && spilled_total == self.spilled_total;
+        if !is_still_empty && self.next_listing.is_none_or(|at| at <= began) {
+            self.spilled_total = spilled_total;
             let row =
                 session.query_one("listing spill files", SPILL_BYTES_SQL, &[&slot.name]).await;
             self.bytes = row.ok().map(|row| row.get::<_, i64>(0).unsigned_abs());

@@ -13,13 +13,13 @@ use super::backfill::{BackfillMeter, BackfillProgress, TableProgress};
 use super::columns::ColumnMonitor;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
-use crate::postgres::jobs::resend::{self, IncompleteStatus, OpenResend};
+use crate::postgres::jobs::resend::{IncompleteStatus, OpenResend};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::source::budget::SlotBudget;
 use crate::postgres::source::poll::{Backlog, BacklogCounter};
 use crate::postgres::state::{Registry, State};
-use crate::postgres::store::extra_row::incomplete;
 use crate::postgres::store::receipts::{AuditStore, ReceiptStatus};
+use crate::postgres::store::sample::StoreSample;
 use crate::postgres::store::{StoredState, TableGap};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -60,28 +60,40 @@ struct CachedGaps {
 
 impl TableMonitor {
     /// Updates the result fields. Returns the gaps, and the backlog if the tables are polled.
-    /// `role` is the relay's database role, which fixes may name.
+    /// `role` is the relay's database role, which fixes may name. `store` is the result of reading
+    /// `pgoutbox.relay` just before.
     pub(super) async fn sample(
         &mut self,
         session: &SqlSession,
         config: &Config<PostgresConfig>,
         role: &str,
+        store: Result<Option<StoreSample>, Failure>,
     ) -> Result<(Vec<TableGap>, Option<Backlog>), Failure> {
         let source = &config.source;
         let is_polling = config.source.mode == SourceMode::Table;
-        let Some(slot) = &source.slot else { return Ok((Vec::new(), None)) };
-        self.schedules = ScheduleStatus::read_all(session, source, &self.schedules).await;
-        let Some(stored) = StoredState::read(session, slot).await? else {
-            self.backfill = None;
-            self.resend = None;
+        if source.slot.is_none() {
             return Ok((Vec::new(), None));
+        }
+        self.schedules = ScheduleStatus::read_all(session, source, &self.schedules).await;
+        let (stored, resend, incomplete_keys) = match store? {
+            Some(StoreSample { state: Ok(Some(stored)), resend, incomplete_keys, .. }) => {
+                (stored, resend, incomplete_keys)
+            }
+            Some(StoreSample { state: Err(failure), .. }) => return Err(failure),
+            Some(_) | None => {
+                self.backfill = None;
+                self.resend = None;
+                return Ok((Vec::new(), None));
+            }
         };
 
         self.budget = Some(SlotBudget::new(config, stored.has_created_slot()));
-        self.read_resend(session, slot).await;
+        match resend {
+            Ok(job) => self.resend = job.and_then(OpenResend::of),
+            Err(failure) => debug!(%failure, "cannot check for a resend"),
+        }
         self.read_receipts(session, &stored).await;
-        self.incomplete_keys =
-            IncompleteStatus::of(&incomplete::read(session, stored.set_name()).await?);
+        self.incomplete_keys = IncompleteStatus::of(&incomplete_keys?);
 
         if let Some(state) = stored.current_state()
             && let Err(failure) = self.columns.sample(session, source, state).await
@@ -154,13 +166,6 @@ impl TableMonitor {
         };
         let gaps = self.cached_gaps.as_ref().map_or_default(|cached| cached.gaps.clone());
         Ok((gaps, backlog))
-    }
-
-    async fn read_resend(&mut self, session: &SqlSession, slot: &str) {
-        match resend::read(session, slot).await {
-            Ok(job) => self.resend = job.and_then(OpenResend::of),
-            Err(failure) => debug!(%failure, "cannot check for a resend"),
-        }
     }
 
     /// Reads the audit's results into `self.receipts`, while receipts are enabled or some rows are

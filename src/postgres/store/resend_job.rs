@@ -236,7 +236,7 @@ pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<ResendJob>,
     parse(row.get(0)).map(Some)
 }
 
-fn parse(text: &str) -> Result<ResendJob, Failure> {
+pub(super) fn parse(text: &str) -> Result<ResendJob, Failure> {
     serde_json::from_str(text).map_err(|error| {
         Failure::definite("`pgoutbox.relay` contains an invalid `resend` value").cause(error)
     })

@@ -222,9 +222,22 @@ pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
 /// Reads the list, with the current names of its tables. `set_name` is the configured slot name,
 /// which shards share.
 pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
-    let sql = format!("SELECT {}", ExtraRow::<Vec<IncompleteEntry>>::of(set_name).content_sql());
-    let row = session.query_one(ERROR_CONTEXT, &sql, &[]).await?;
-    let parsed = ExtraRowSnapshot::<Vec<IncompleteEntry>>::new(row.get(0)).parse();
+    let row =
+        session.query_one(ERROR_CONTEXT, &format!("SELECT {}", json_sql(set_name)), &[]).await?;
+    from_json(session, row.get(0)).await
+}
+
+/// Returns an SQL expression for the text that [`from_json`] reads.
+pub(in crate::postgres::store) fn json_sql(set_name: &str) -> String {
+    ExtraRow::<Vec<IncompleteEntry>>::of(set_name).content_sql()
+}
+
+/// Parses the stored list. If it has entries, this also looks up their tables' current names.
+pub(in crate::postgres::store) async fn from_json(
+    session: &SqlSession,
+    json: Option<&str>,
+) -> Result<Vec<IncompleteEntry>, Failure> {
+    let parsed = ExtraRowSnapshot::<Vec<IncompleteEntry>>::new(json).parse();
     let mut list =
         parsed.map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?.unwrap_or_default();
     if list.is_empty() {

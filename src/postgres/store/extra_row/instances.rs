@@ -38,6 +38,9 @@ use crate::relay::instances::{InstanceChannel, InstanceEntry, RENEWAL_INTERVAL, 
 use crate::relay::ownership::Ownership;
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between the exchanges of an active instance while no other is listed. They only serve
+/// to notice a new one.
+const LONE_EXCHANGE_INTERVAL: Duration = Duration::from_secs(3);
 /// The longest time for which an exchange may delay its caller.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A standby that keeps crashing leaves an entry each time. A writer that finds this many removes
@@ -160,7 +163,11 @@ impl InstanceFollower {
             self.write_own_entry(session, &reading).await.map(drop)
         };
         self.run_with_timeout(exchange).await;
-        self.state.lock().next_exchange_at = Instant::now() + EXCHANGE_INTERVAL;
+
+        let is_alone =
+            self.channel.ownership().is_owner() && self.channel.roster().others.is_empty();
+        let interval = if is_alone { LONE_EXCHANGE_INTERVAL } else { EXCHANGE_INTERVAL };
+        self.state.lock().next_exchange_at = Instant::now() + interval;
     }
 
     /// Removes this instance's entry when the process is about to exit.

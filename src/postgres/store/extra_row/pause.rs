@@ -13,6 +13,7 @@
 mod follower;
 
 use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
 
 pub use self::follower::PauseFollower;
 use super::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL};
@@ -39,12 +40,21 @@ pub struct StoredPauses {
 impl StoredPauses {
     /// Reads the pauses of `set`, which is the configured slot name.
     pub async fn read(session: &SqlSession, set: &str) -> Result<Self, Failure> {
-        let pause_row = ExtraRow::<Pauses>::of(set);
-        let sql = format!("SELECT {}, {NOW_MICROS_SQL}", pause_row.content_sql());
-        let row = session.query_one(READING, &sql, &[]).await?;
-        let now = Timestamp::from_micros(row.get(1));
+        let sql = format!("SELECT {}", Self::columns_sql(set));
+        Self::from_row(&session.query_one(READING, &sql, &[]).await?, set)
+    }
 
-        let parsed = ExtraRowSnapshot::<Pauses>::new(row.get(0)).parse().map_err(|error| {
+    /// Returns the select list that [`Self::from_row`] reads.
+    pub(in crate::postgres::store) fn columns_sql(set: &str) -> String {
+        let pauses = ExtraRow::<Pauses>::of(set).content_sql();
+        format!("{pauses} AS pauses, {NOW_MICROS_SQL} AS now_micros")
+    }
+
+    pub(in crate::postgres::store) fn from_row(row: &Row, set: &str) -> Result<Self, Failure> {
+        let pause_row = ExtraRow::<Pauses>::of(set);
+        let now = Timestamp::from_micros(row.get("now_micros"));
+
+        let parsed = ExtraRowSnapshot::<Pauses>::new(row.get("pauses")).parse().map_err(|error| {
             // The column `polled` holds the pauses, so clearing it removes them all.
             let name = &pause_row.name_sql;
             Failure::fixable(READING).cause(error).fix(format!(

@@ -40,8 +40,8 @@ pub async fn read(
     session: &SqlSession,
     source: &PostgresConfig,
 ) -> Result<Option<StoredToken>, Failure> {
-    match row_of(source) {
-        Some(row) if has_table(session).await? => read_row(session, &row).await,
+    match &source.sharding.set_name {
+        Some(set) if has_table(session).await? => read_row(session, set).await,
         _ => Ok(None),
     }
 }
@@ -52,11 +52,13 @@ pub async fn read_or_create(
     session: &SqlSession,
     source: &PostgresConfig,
 ) -> Result<Option<StoredToken>, Failure> {
-    let (Some(row), Some(slot)) = (row_of(source), &source.slot) else { return Ok(None) };
+    let (Some(set), Some(slot)) = (&source.sharding.set_name, &source.slot) else {
+        return Ok(None);
+    };
     if !has_table(session).await? {
         return Ok(None);
     }
-    if let Some(token) = read_row(session, &row).await? {
+    if let Some(token) = read_row(session, set).await? {
         return Ok(Some(token));
     }
 
@@ -66,7 +68,7 @@ pub async fn read_or_create(
                  AND coalesce((to_jsonb(relay) ->> 'format')::int, 0) <= {NEWEST_FORMAT})",
         literal(slot)
     );
-    let insert = row.insert_sql(NEW_CONTENT_SQL, &has_relay);
+    let insert = ExtraRow::<TokenContent>::of(set).insert_sql(NEW_CONTENT_SQL, &has_relay);
     // A token that a failover loses is created again, so this need not wait for a standby.
     let sql = format!(
         "SET LOCAL synchronous_commit = local;
@@ -74,11 +76,7 @@ pub async fn read_or_create(
          WHERE relay.polled IS NULL"
     );
     session.query_text_rows(WRITING, BRIEF_LOCK_WAIT, &sql).await?;
-    read_row(session, &row).await
-}
-
-fn row_of(source: &PostgresConfig) -> Option<ExtraRow<TokenContent>> {
-    source.sharding.set_name.as_deref().map(ExtraRow::of)
+    read_row(session, set).await
 }
 
 /// A relay can start before `init`. Asking first keeps an error out of the server's log.
@@ -87,23 +85,29 @@ async fn has_table(session: &SqlSession) -> Result<bool, Failure> {
     session.has_rows(READING, BRIEF_LOCK_WAIT, sql).await
 }
 
-async fn read_row(
-    session: &SqlSession,
-    row: &ExtraRow<TokenContent>,
-) -> Result<Option<StoredToken>, Failure> {
-    #[derive(Deserialize)]
-    struct TokenReading {
-        json: Option<String>,
-        database: String,
-    }
+async fn read_row(session: &SqlSession, set: &str) -> Result<Option<StoredToken>, Failure> {
+    let sql = format!("SELECT {}", columns_sql(set));
+    let rows = session.query_text_rows(READING, BRIEF_LOCK_WAIT, &sql).await?;
+    let field = |index: usize| rows.first().and_then(|row| row.get(index));
+    parse(set, field(0), field(1).unwrap_or_default())
+}
 
-    let sql = format!("SELECT {} AS json, {DATABASE_SQL} AS database", row.content_sql());
-    let reading: TokenReading = session.fetch_one(READING, BRIEF_LOCK_WAIT, &sql).await?;
+/// Returns the select list with the arguments of [`parse`].
+pub(in crate::postgres::store) fn columns_sql(set: &str) -> String {
+    let json = ExtraRow::<TokenContent>::of(set).content_sql();
+    format!("{json} AS token, {DATABASE_SQL} AS token_database")
+}
+
+pub(in crate::postgres::store) fn parse(
+    set: &str,
+    json: Option<&str>,
+    database: &str,
+) -> Result<Option<StoredToken>, Failure> {
     // The parser's error is left out, because it could quote the token.
-    let content = ExtraRowSnapshot::<TokenContent>::new(reading.json.as_deref()).parse();
-    let content = content.map_err(|_| {
+    let content = ExtraRowSnapshot::<TokenContent>::new(json).parse().map_err(|_| {
+        let name = ExtraRow::<TokenContent>::of(set).name_sql;
         Failure::fixable(format!("{READING}: its row is invalid"))
-            .fix(format!("`DELETE FROM pgoutbox.relay WHERE slot = {}`", row.name_sql))
+            .fix(format!("`DELETE FROM pgoutbox.relay WHERE slot = {name}`"))
     })?;
-    Ok(content.map(|it| StoredToken::new(Secret::new(it.token), &reading.database)))
+    Ok(content.map(|it| StoredToken::new(Secret::new(it.token), database)))
 }

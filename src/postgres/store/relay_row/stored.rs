@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 use super::import::RelayRow;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
 use crate::postgres::state::{Repair, Source, State, TableEntry};
 use crate::postgres::store::format::require_supported;
 use crate::postgres::store::schema::{TableState, table_state};
@@ -47,6 +48,15 @@ LEFT JOIN pgoutbox.relay AS state ON state.slot = relay.slot || '/state',
 LATERAL to_jsonb(relay) AS first, LATERAL to_jsonb(state) AS second
 WHERE relay.slot = coalesce($1, relay.slot) AND relay.slot NOT LIKE '%/state'
 ORDER BY relay.slot";
+
+fn read_relays_sql() -> String {
+    READ_RELAYS_SQL
+        .replace("$is_original$", &is_original_sql("state", "(second ->> 'epoch')::bigint"))
+}
+
+fn invalid_state(error: serde_json::Error) -> Failure {
+    Failure::definite(format!("{ERROR_CONTEXT}: the stored state is invalid")).cause(error)
+}
 
 /// Returns an SQL condition that the state row with the alias `row` was written in this database,
 /// by the transaction `writer`.
@@ -132,14 +142,23 @@ impl StoredState {
         if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
             return Ok(Vec::new());
         }
-        let sql = READ_RELAYS_SQL
-            .replace("$is_original$", &is_original_sql("state", "(second ->> 'epoch')::bigint"));
         session
-            .read(ERROR_CONTEXT, &sql, &[&slot])
+            .read(ERROR_CONTEXT, &read_relays_sql(), &[&slot])
             .await?
             .into_iter()
             .map(JoinedRows::parse)
             .collect()
+    }
+
+    /// Returns an SQL expression for the text that [`Self::from_json`] reads. It is NULL if the
+    /// relay `slot` has no row.
+    pub(in crate::postgres::store) fn json_sql(slot: &str) -> String {
+        let select = read_relays_sql().replace("$1", &literal(slot));
+        format!("(SELECT to_json(joined)::text FROM ({select}) AS joined)")
+    }
+
+    pub(in crate::postgres::store) fn from_json(json: &str) -> Result<Self, Failure> {
+        serde_json::from_str::<JoinedRows>(json).map_err(invalid_state)?.parse()
     }
 
     /// Whether pgoutbox created the relay's slot, as opposed to adopting another client's.
@@ -302,20 +321,17 @@ impl StoredState {
 
 impl JoinedRows {
     fn parse(self) -> Result<StoredState, Failure> {
-        let invalid = |error| {
-            Failure::definite(format!("{ERROR_CONTEXT}: the stored state is invalid")).cause(error)
-        };
         let header = |text: &str| serde_json::from_str::<Header>(text).unwrap_or_default();
         let version = self.checkpoint.as_deref().map_or(0, |it| header(it).version);
         require_supported(&header(self.row.get()).slot, version.max(self.format))?;
 
-        let row: RelayRow = serde_json::from_str(self.row.get()).map_err(invalid)?;
+        let row: RelayRow = serde_json::from_str(self.row.get()).map_err(invalid_state)?;
         let mut saved_state = None;
         if let Some((checkpoint, registry)) = self.checkpoint.zip(self.registry) {
-            let checkpoint = serde_json::from_str(&checkpoint).map_err(invalid)?;
+            let checkpoint = serde_json::from_str(&checkpoint).map_err(invalid_state)?;
             saved_state = Some(State {
                 checkpoint,
-                registry: Arc::new(serde_json::from_str(registry.get()).map_err(invalid)?),
+                registry: Arc::new(serde_json::from_str(registry.get()).map_err(invalid_state)?),
             });
         }
         // If the epoch has gone back to 0, the relay row was deleted and created again. The state

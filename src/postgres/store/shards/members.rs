@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Shard;
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
 use crate::postgres::state::{Membership, ReplacedSet};
 use crate::postgres::store::schema::{TableState, table_state};
 use crate::primitives::advice::{Advice, RESHARD, RUN};
@@ -73,6 +74,14 @@ impl Members {
             return Ok(Self::default());
         }
         session.read("reading `pgoutbox.relay`", MEMBERS_SQL, &[&set]).await.map(Self)
+    }
+
+    /// Returns an SQL expression for the members of `set` as a JSON array.
+    pub(in crate::postgres::store) fn json_sql(set: &str) -> String {
+        let select = MEMBERS_SQL.replace("$1", &literal(set));
+        format!(
+            "(SELECT coalesce(json_agg(members ORDER BY slot), '[]')::text FROM ({select}) AS members)"
+        )
     }
 
     /// Returns the number of shards that the outbox is divided into now, or `None` if the set has

@@ -1,7 +1,7 @@
 //! Passes the stored pauses to a relay, and stores its acknowledgements.
 //!
 //! The backend reads the pauses during its startup checks, and again before each session sends
-//! anything. The monitor rereads them at every interval. The backend and the monitor use separate
+//! anything. The monitor rereads them with every sample. The backend and the monitor use separate
 //! connections, so their reads can overlap, and an older result must not replace a newer one.
 
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl PauseFollower {
     /// Reads the pauses, and passes them to the relay. A failed read changes nothing.
     pub async fn refresh(&self, session: &SqlSession) -> Result<(), Failure> {
         let Some(set) = &self.set else { return Ok(()) };
-        let reads_before = self.state.lock().finished_reads;
+        let reads_before = self.finished_reads();
         let stored = Box::pin(StoredPauses::read(session, set)).await?;
         self.apply(stored.pauses, reads_before);
         Ok(())
@@ -60,21 +60,23 @@ impl PauseFollower {
         self.state.lock().claim = Some(claim);
     }
 
-    /// Rereads the pauses, and stores an acknowledgement if one is due. The next call retries
-    /// whatever fails.
-    pub async fn synchronize(&self, session: &SqlSession) {
-        // Until the backend has read the pauses, their table may not exist.
-        if self.state.lock().finished_reads == 0 {
+    pub fn finished_reads(&self) -> u64 {
+        self.state.lock().finished_reads
+    }
+
+    /// Passes on the `pauses` from a read that began when [`Self::finished_reads`] returned
+    /// `reads_before`, and stores an acknowledgement if one is due. The next call retries that if
+    /// it fails.
+    pub async fn synchronize(&self, session: &SqlSession, pauses: Pauses, reads_before: u64) {
+        // The backend reads the pauses first, as part of its startup checks.
+        if reads_before == 0 {
             return;
         }
-        let steps = async {
-            self.refresh(session).await?;
-            self.acknowledge(session).await
-        };
-        match timeout(SYNCHRONIZE_TIMEOUT, Box::pin(steps)).await {
+        self.apply(pauses, reads_before);
+        match timeout(SYNCHRONIZE_TIMEOUT, Box::pin(self.acknowledge(session))).await {
             Ok(Ok(())) => {}
-            Ok(Err(failure)) => debug!(%failure, "cannot check for paused sinks"),
-            Err(_) => debug!("the check for paused sinks timed out"),
+            Ok(Err(failure)) => debug!(%failure, "cannot acknowledge the pauses"),
+            Err(_) => debug!("acknowledging the pauses has timed out"),
         }
     }
 
