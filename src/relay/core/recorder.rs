@@ -24,8 +24,13 @@ use crate::routing::{Destination, RouteIndex, RoutedEvent};
 use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The longest interval between two writes of receipts. Confirmation waits for these writes, so the
-/// interval also bounds how many delivered events are sent again after a crash.
-const MAX_WRITE_INTERVAL: Duration = Duration::from_millis(250);
+/// interval also bounds how many delivered events are sent again after a crash, and how long
+/// marking and `wait` are delayed.
+const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest interval once [`MANY_RECEIPTS`] are pending.
+const BUSY_WRITE_INTERVAL: Duration = Duration::from_millis(250);
+/// Most of a write's cost does not depend on its size, so fewer receipts than this wait longer.
+const MANY_RECEIPTS: usize = 10;
 /// The write interval at the start of a session. It is short, so that a relay in a crash loop still
 /// confirms what it has sent. It grows by an eighth with each write.
 const INITIAL_WRITE_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,7 +51,9 @@ pub(super) struct Recorder {
     /// The position that may be confirmed: every event before it has a stored receipt or is
     /// parked.
     recorded: Position,
-    next_write: Instant,
+    /// When the last write was submitted, or the session began.
+    written_at: Instant,
+    /// The time from `written_at` to the next write of a few receipts.
     interval: Duration,
     /// The disposition of the latest acknowledged event. It is overwritten in place to avoid
     /// allocations per event.
@@ -62,8 +69,8 @@ impl Recorder {
             pending: Receipts::default(),
             writes: VecDeque::new(),
             recorded: start,
-            next_write: now,
-            interval: INITIAL_WRITE_INTERVAL,
+            written_at: now,
+            interval: Duration::ZERO,
             disposition_buffer: delivery,
         }
     }
@@ -143,7 +150,7 @@ impl Recorder {
 
         let is_due = self.writes.is_empty()
             && (is_draining
-                || now >= self.next_write
+                || now >= self.next_write()
                 || self.pending.count() >= EARLY_WRITE_RECEIPTS);
         if self.pending.count() > 0 && (is_due || first_removal.is_some()) {
             let batches: Arc<[_]> = std::mem::take(&mut self.pending).into_batches().into();
@@ -152,8 +159,9 @@ impl Recorder {
                 StoreJob::WriteReceipts(Arc::clone(&batches)),
             );
             self.writes.push_back((batches, settled));
-            self.next_write = now + self.interval;
-            self.interval = (self.interval + self.interval / 8).min(MAX_WRITE_INTERVAL);
+            self.written_at = now;
+            let longer = self.interval + self.interval / 8;
+            self.interval = longer.clamp(INITIAL_WRITE_INTERVAL, MAX_WRITE_INTERVAL);
         }
 
         // With no receipt pending, all receipts up to `settled` have been submitted. That position
@@ -178,7 +186,15 @@ impl Recorder {
     /// Returns when the next write is due, or `None` if no receipt is pending or an earlier write
     /// is unanswered.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        (self.pending.count() > 0 && self.writes.is_empty()).then_some(self.next_write)
+        (self.pending.count() > 0 && self.writes.is_empty()).then(|| self.next_write())
+    }
+
+    fn next_write(&self) -> Instant {
+        if self.pending.count() >= MANY_RECEIPTS {
+            self.written_at + self.interval.min(BUSY_WRITE_INTERVAL)
+        } else {
+            self.written_at + self.interval
+        }
     }
 
     /// Whether every receipt is stored.
@@ -226,7 +242,7 @@ mod tests {
 
     /// Adds receipts at a steady rate, with a store that answers immediately. Returns the time of
     /// each write in ms.
-    fn write_times_ms(receipts_per_ms: usize, duration_ms: u64) -> Vec<u64> {
+    fn write_times_ms(receipts_per_second: u64, duration_ms: u64) -> Vec<u64> {
         let start = Instant::now();
         let position = Position::default();
         let is_enabled = true;
@@ -239,7 +255,8 @@ mod tests {
 
         let mut write_times = Vec::new();
         for elapsed_ms in 0..duration_ms {
-            for _ in 0..receipts_per_ms {
+            let total_at = |ms: u64| (ms * receipts_per_second).div_ceil(1000);
+            for _ in total_at(elapsed_ms)..total_at(elapsed_ms + 1) {
                 recorder.pending.add_key(
                     schema_and_table,
                     key,
@@ -262,10 +279,19 @@ mod tests {
     #[test]
     fn writes_are_frequent_only_at_the_start_and_in_a_backlog() {
         // The first two intervals are 20 ms and 22.5 ms.
-        assert_eq!(write_times_ms(1, 50), [0, 20, 43]);
+        assert_eq!(write_times_ms(1000, 50), [0, 20, 43]);
         // In the fifth second, the interval has reached its maximum of 250 ms.
-        assert_eq!(write_times_ms(1, 5000).iter().filter(|at| **at >= 4000).count(), 4);
+        assert_eq!(write_times_ms(1000, 5000).iter().filter(|at| **at >= 4000).count(), 4);
         // At 1,000 receipts per ms, `EARLY_WRITE_RECEIPTS` triggers a write every 5 ms.
-        assert_eq!(write_times_ms(1000, 12), [0, 5, 10]);
+        assert_eq!(write_times_ms(1_000_000, 12), [0, 5, 10]);
+    }
+
+    #[test]
+    fn a_few_receipts_wait_longer_than_many() {
+        let writes_in_second_minute = |receipts_per_second| {
+            let write_times = write_times_ms(receipts_per_second, 120_000);
+            write_times.iter().filter(|at| **at >= 60_000).count()
+        };
+        assert_eq!([2, 100].map(writes_in_second_minute), [60, 240]);
     }
 }
