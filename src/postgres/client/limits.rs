@@ -23,7 +23,7 @@ pub struct Limits {
     setting_bits: u16,
 }
 
-/// A planner or row security setting, together with the value that a statement needs.
+/// A planner, memory or row security setting, together with the value that a statement needs.
 #[derive(Clone, Copy, Debug)]
 pub enum QuerySetting {
     /// Makes the statement fail if a policy would hide rows from it.
@@ -32,21 +32,27 @@ pub enum QuerySetting {
     NoIndexScan,
     NoBitmapScan,
     NoSort,
+    NoNestedLoop,
     NoParallelWorkers,
     TidScan,
     PartitionPruning,
     GenericPlan,
+    /// Lets the statement sort and buffer a page, or a list of row locations, without a temporary
+    /// file. The server allocates only what those rows need.
+    PageMemory,
 }
 
-const ASSIGNMENTS: [(QuerySetting, &str); 9] = [
+const ASSIGNMENTS: [(QuerySetting, &str); 11] = [
     (QuerySetting::NoRowSecurity, "row_security = off"),
     (QuerySetting::NoSeqScan, "enable_seqscan = off"),
     (QuerySetting::NoIndexScan, "enable_indexscan = off"),
     (QuerySetting::NoBitmapScan, "enable_bitmapscan = off"),
+    (QuerySetting::NoNestedLoop, "enable_nestloop = off"),
     (QuerySetting::NoSort, "enable_sort = off"),
     (QuerySetting::NoParallelWorkers, "max_parallel_workers_per_gather = 0"),
     (QuerySetting::TidScan, "enable_tidscan = on"),
     (QuerySetting::PartitionPruning, "enable_partition_pruning = on"),
+    (QuerySetting::PageMemory, "work_mem = '64MB'"),
     (QuerySetting::GenericPlan, "plan_cache_mode = force_generic_plan"),
 ];
 
@@ -75,7 +81,8 @@ impl Limits {
 
     /// The limits for reading one page of rows. The lock timeout is short, so that one locked table
     /// does not delay the others.
-    pub const PAGE: Self = Self::LOOKUP.with_lock(Duration::from_millis(100));
+    pub const PAGE: Self =
+        Self::LOOKUP.with(QuerySetting::PageMemory).with_lock(Duration::from_millis(100));
 
     /// The limits for a statement that may read a whole table.
     pub const SCAN: Self = Self::INHERITED

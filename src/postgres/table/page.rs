@@ -25,7 +25,7 @@ use tokio_postgres::SimpleQueryRow;
 use super::column::{TableColumn, ValueLength};
 use super::{ServerRun, Table};
 use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Tuple, Value};
-use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::client::{Limits, RESULT_TYPE_CHANGED, Recurring, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
@@ -65,6 +65,8 @@ pub struct PageQuery {
     /// is still locked.
     pub extra: String,
     pub statement_limits: Limits,
+    /// Says whether the query is prepared, and has the arguments of `rows`.
+    pub statement: Recurring,
     /// Whether the rows will be sent. The read then fails if a migration has dropped a value that
     /// one of them needs.
     pub is_for_delivery: bool,
@@ -131,6 +133,7 @@ impl PageQuery {
             rows,
             extra: "NULL".to_owned(),
             statement_limits: Limits::PAGE,
+            statement: Recurring::default(),
             is_for_delivery: true,
             caught_up_xid: 0,
         }
@@ -146,7 +149,8 @@ impl PageQuery {
         server_run: Option<&ServerRun>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let Self { rows, extra, statement_limits, is_for_delivery, caught_up_xid } = self;
+        let Self { rows, extra, statement_limits, statement, is_for_delivery, caught_up_xid } =
+            self;
         let doing = format!("polling `{}`", table.name);
         // Each entry is a column's `attnum`, name and declared type, in the form that the query
         // below builds from the catalog.
@@ -157,18 +161,20 @@ impl PageQuery {
             .collect();
         let has_same_precision =
             table.sorting_time().map_or("true".to_owned(), |time| time.has_same_precision_sql());
-        // The first statement returns the page, and the second the check row.
-        let sql = format!(
-            "{};
-             SELECT {}, {} AND string_agg(concat(attnum, ':', attname, ':', atttypid), ',' ORDER BY attnum) = {}
+        let check = format!(
+            "SELECT {}, {} AND string_agg(concat(attnum, ':', attname, ':', atttypid), ',' ORDER BY attnum) = {}
                         AND {has_same_precision}, {extra}
              FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
-            page_sql(table, &rows, limits),
             server_run.map_or("true", ServerRun::condition),
             table.has_same_oid_sql(),
             literal(&expected_columns.join(",")),
             table.oid
         );
+        let check_statement = statement.companion("check");
+        let read = page_sql(table, &rows, limits);
+        let read = statement.into_sql(session, &doing, statement_limits, read).await?;
+        let check = check_statement.into_sql(session, &doing, statement_limits, check).await?;
+        let sql = format!("{read}; {check}");
         let changed =
             || Failure::transient(format!("{doing}: its columns have changed")).code(CHANGED);
 
@@ -192,7 +198,12 @@ impl PageQuery {
             }
             Ok(())
         };
-        session.for_each_text_row(&doing, statement_limits, &sql, on_row).await?;
+        match session.for_each_text_row(&doing, statement_limits, &sql, on_row).await {
+            Err(failure) if failure.error_code() == Some(RESULT_TYPE_CHANGED) => {
+                return Err(changed());
+            }
+            result => result?,
+        }
 
         let unexpected_result =
             || Failure::fixable(format!("{doing}: unexpected query result")).code(CHANGED);

@@ -273,12 +273,11 @@ impl Poller {
         }
 
         let configured = &self.polling.source.limits;
-        let limits = PageLimits {
-            rows: MAX_PAGE_ROWS.min(configured.window_events),
-            // A page takes at most a quarter of the window, so that several can be in flight.
-            bytes: MAX_PAGE_BYTES.min(configured.window_bytes / 4),
-            max_event_bytes: configured.max_event_size,
-        };
+        // A page takes at most a quarter of the window, so that several can be in flight.
+        let bytes = MAX_PAGE_BYTES.min(configured.window_bytes / 4);
+        let max_rows = MAX_PAGE_ROWS.min(configured.window_events);
+        let rows = self.tables.entry(table.oid).next_page_rows(max_rows, bytes);
+        let limits = PageLimits { rows, bytes, max_event_bytes: configured.max_event_size };
 
         let window = self.feed.window.clone();
         self.feed.wait_renewing_lease(session, window.wait_for_room(limits.bytes)).await?;

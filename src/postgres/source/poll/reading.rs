@@ -329,6 +329,7 @@ impl Poller {
         };
 
         let has_rows = !page.rows.is_empty();
+        self.tables.entry(oid).on_page_read(&page);
         let copies = self.tables.entry(oid).copies_to_omit();
         self.feed.dispatch(session, table, page.rows, copies).await?;
         round.listed_rows.on_page_sent();

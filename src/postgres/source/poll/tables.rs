@@ -221,9 +221,7 @@ impl Poller {
     /// privileges.
     fn with_fix(&self, table: &Table, failure: Failure) -> Failure {
         if failure.error_code() == Some(LIMIT_EXCEEDED) {
-            failure.fix(
-                "raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay",
-            )
+            failure.fix("raise `temp_file_limit` for the relay's role, then restart the relay")
         } else if table.may_select() {
             // The read uses SQL conditions from the stored state, such as a row filter, which may
             // refer to a column that no longer exists.

@@ -22,6 +22,8 @@ pub(super) struct Link {
     // The reader writes the following fields.
     /// The reader's latest positions.
     pub(super) reader_progress: Mutex<ReaderProgress>,
+    /// Asks the guard for a check because the WAL has advanced, which can wait.
+    pub(super) deferred_check: Notify,
     /// Asks the guard to check the catalog and store the progress soon.
     pub(super) routine_check: Notify,
     /// Asks the guard to do so without delay. A survey also notifies this when it finishes, so
@@ -85,6 +87,7 @@ impl Link {
     pub(super) fn share_progress(&self, stream: &mut StreamState) {
         let request = stream.share_progress(&mut self.reader_progress.lock());
         match request {
+            Some(Urgency::Deferred) => self.deferred_check.notify_one(),
             Some(Urgency::Routine) => self.routine_check.notify_one(),
             Some(Urgency::Immediate) => self.immediate_check.notify_one(),
             None => {}

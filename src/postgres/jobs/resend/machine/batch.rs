@@ -211,6 +211,7 @@ impl KeyBatch {
         };
         let requested_keys = std::mem::take(&mut self.keys_being_read);
         let read_count = rows.len();
+        let read_bytes = rows.iter().flatten().map(|read| read.event.tuple.full_size()).sum();
         let mut paced_count = 0;
 
         for (&key, read) in requested_keys.iter().zip(rows) {
@@ -263,7 +264,7 @@ impl KeyBatch {
             replay.on_read(state);
             self.finish(key, range, now);
         }
-        pacing.on_read(read_count, requested_keys.len(), paced_count, now);
+        pacing.on_read(read_count, read_bytes, paced_count, now);
 
         // `ended` asks the core for the noted live events of the keys whose known rows are all
         // sent. `finished` tells it to stop watching keys.
