@@ -130,12 +130,10 @@ async fn incomplete_key_entries(
     let cursor = job.progress.cursor.as_ref()?;
     let table = tables.iter().find(|it| it.layout() == *stored_table)?;
 
-    // Read the next batch of keys from the cursor on, and keep those that the relay has reserved.
-    let mut keys = table.next_keys(session, router, cursor).await.ok()?;
-    keys.retain(|it| it.key <= *last_reserved_key);
-    let (rows, has_all_rows) = table.list_rows(session, &keys).await.ok()?;
+    let list = table.list_rows_through(session, router, cursor, *last_reserved_key).await.ok()?;
     // Both the listing of rows and the stored list of incomplete keys have a size limit.
-    if !has_all_rows || keys.len() > MAX_ENTRIES {
+    let (keys, rows) = list.as_one_batch()?;
+    if keys.len() > MAX_ENTRIES {
         return None;
     }
 

@@ -99,6 +99,13 @@ impl RowList {
         has_whole_batch && bytes >= self.limits.bytes
     }
 
+    /// Returns all keys and rows, or `None` if some are missing or they do not fit into one batch.
+    pub fn as_one_batch(&self) -> Option<(Vec<ResendKey>, Vec<ResendRow>)> {
+        let keys = self.keys_after(None);
+        let (rows, _) = self.rows_of(&keys);
+        (!self.is_cut_off && rows.len() == self.places.len()).then_some((keys, rows))
+    }
+
     /// Returns the keys for the batch that follows the key with the number `finished`, or for the
     /// first batch.
     pub(super) fn keys_after(&self, finished: Option<i64>) -> Vec<ResendKey> {
@@ -203,6 +210,15 @@ mod tests {
         let list = list(0, &[(1, 1), (1, 2), (2, 3), (2, 4), (2, 5), (3, 6)]);
         assert_eq!(batch(&list, None), ("1/1 1/2".to_owned(), true));
         assert!(list.keys_after(Some(1)).is_empty());
+    }
+
+    #[test]
+    fn a_list_is_one_batch_only_if_that_has_all_its_rows() {
+        let mut whole = list(usize::MAX, &[(1, 1), (2, 2)]);
+        assert!(whole.as_one_batch().is_some_and(|(keys, rows)| keys.len() == rows.len()));
+        whole.cut_off();
+        assert!(whole.as_one_batch().is_none());
+        assert!(list(usize::MAX, &[(1, 1), (2, 2), (3, 3)]).as_one_batch().is_none());
     }
 
     #[test]

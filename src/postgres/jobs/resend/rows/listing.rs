@@ -44,13 +44,7 @@ impl ResendTable {
         expected_rows: u64,
     ) -> Result<RowList, Failure> {
         let mut width = (u64::MAX / expected_rows.max(1)).saturating_mul(TARGET_ROWS);
-        let mut next_number = match *cursor {
-            // The cursor is at the start of the table.
-            ResendCursor { key: i64::MIN, .. } => Some(i64::MIN),
-            // The cursor's key is finished.
-            ResendCursor { key, place: i64::MAX, .. } => key.checked_add(1),
-            ResendCursor { key, .. } => Some(key),
-        };
+        let mut next_number = first_number_after(cursor);
         while let Some(first) = next_number {
             let last = first.saturating_add_unsigned(width);
             let list =
@@ -63,6 +57,22 @@ impl ResendTable {
             width = width.saturating_mul(2);
         }
         Ok(RowList::default())
+    }
+
+    /// Lists the rows after `cursor`, up to those of the key with the number `last`.
+    pub async fn list_rows_through(
+        &self,
+        session: &SqlSession,
+        router: &mut Router,
+        cursor: &ResendCursor,
+        last: i64,
+    ) -> Result<RowList, Failure> {
+        match first_number_after(cursor).filter(|first| *first <= last) {
+            Some(first) => {
+                self.read_list(session, router, &self.list_sql(cursor, first..=last)).await
+            }
+            None => Ok(RowList::default()),
+        }
     }
 
     /// Builds the query for the rows after `cursor` whose keys have these `numbers`.
@@ -169,5 +179,16 @@ impl ResendTable {
         };
         let parts = parts.into_iter().flatten().map(|part| part.map(text)).collect();
         ResendKey { key, ordering_key, parts, first_place }
+    }
+}
+
+/// Returns the lowest number of a key that can have rows after `cursor`, if there is one.
+fn first_number_after(cursor: &ResendCursor) -> Option<i64> {
+    match *cursor {
+        // The cursor is at the start of the table.
+        ResendCursor { key: i64::MIN, .. } => Some(i64::MIN),
+        // The cursor's key is finished.
+        ResendCursor { key, place: i64::MAX, .. } => key.checked_add(1),
+        ResendCursor { key, .. } => Some(key),
     }
 }
