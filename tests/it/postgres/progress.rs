@@ -27,6 +27,7 @@
 //! | `parked` | Parked and skipped events across restores, backfills and renames |
 //! | `repeated_reads` | A backfill that reads the rows of parked and skipped events again |
 //! | `database_defaults` | Polling with unusual database settings, and with a cached sequence |
+//! | `rewrites` | A table rewrite that commits while a poll waits for its lock |
 //! | `maintenance` | Routine maintenance, which must need no operator and cause no redelivery |
 //! | `partition_conversion` | The conversion of an outbox to a partitioned table |
 //! | `detached_partitions` | A polled partition that is detached, and becomes an outbox table of its own |
@@ -106,6 +107,7 @@ mod parked;
 mod erasure;
 mod repeated_reads;
 mod database_defaults;
+mod rewrites;
 mod maintenance;
 mod partition_conversion;
 mod detached_partitions;

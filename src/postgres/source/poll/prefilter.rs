@@ -140,9 +140,12 @@ async fn find_idle_in_chunk(
     // oldest `xmin` of those snapshots.
     let oldest =
         tables.iter().map(|table| state.progress(table.oid).snapshot.xmin()).min().unwrap_or(0);
-    let rows = session
-        .query_text_rows(ERROR_CONTEXT, LIMITS, &format!("EXECUTE {name} ('{oldest}')"))
-        .await?;
+    // `EXECUTE` takes its snapshot before it waits for a lock, and a table that is rewritten
+    // meanwhile is empty in that snapshot. An earlier statement therefore takes the locks.
+    let selects = tables.iter().map(|table| format!("SELECT FROM {}", table.name.sql()));
+    let lock = format!("{} LIMIT 0", Vec::from_iter(selects).join(" UNION ALL "));
+    let sql = format!("{lock}; EXECUTE {name} ('{oldest}')");
+    let rows = session.query_text_rows(ERROR_CONTEXT, LIMITS, &sql).await?;
     let oids = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
     Ok(oids.split(' ').filter_map(|oid| oid.parse().ok()).collect())
 }

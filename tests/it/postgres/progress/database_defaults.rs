@@ -1,11 +1,10 @@
 //! Tests polling with unusual database defaults, which the relay's SQL sessions must override, and
 //! with a sequence that hands out blocks of values, so that the order column does not follow the
 //! insert order.
-//!
-//! The poller's connection has the application name `pgoutbox:orders`.
 
 use super::fixture::{
-    Fixture, ScenarioResult, expect_equal, expect_first_deliveries, insert_event_sql,
+    COMMIT_WHEN_A_POLL_WAITS, Fixture, ScenarioResult, expect_equal, expect_first_deliveries,
+    insert_event_sql,
 };
 use crate::support::{Relay, code_spans};
 
@@ -32,14 +31,7 @@ async fn a_poll_that_waits_for_a_rewrite_loses_nothing(mut fixture: Fixture) -> 
     fixture.insert_event(1).await;
     let migration = fixture.open_transaction("ALTER TABLE outbox ALTER attempts TYPE bigint").await;
     relay.signal("CONT");
-
-    // The loop runs on the server, because a poll waits only 100 ms for its lock and a client could
-    // miss that.
-    let until_a_poll_waits = "DO $$ BEGIN LOOP
-        PERFORM pg_stat_clear_snapshot();
-        EXIT WHEN EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'pgoutbox:orders' AND wait_event_type = 'Lock');
-        END LOOP; END $$";
-    migration.run(&format!("{until_a_poll_waits}; COMMIT")).await;
+    migration.run(COMMIT_WHEN_A_POLL_WAITS).await;
     fixture.insert_event(2).await;
     expect_first_deliveries(&relay, &[1, 2]).await
 }

@@ -19,6 +19,13 @@ pub(super) type ScenarioResult = Result<(), String>;
 pub(super) const UNPUBLISH_OUTBOX: &str = "ALTER PUBLICATION $name DROP TABLE outbox";
 pub(super) const PUBLISH_OUTBOX: &str = "ALTER PUBLICATION $name ADD TABLE outbox";
 
+/// Commits the open transaction as soon as the poller waits for a lock. The loop runs on the
+/// server, because a poll waits so briefly that a client could miss it.
+pub(super) const COMMIT_WHEN_A_POLL_WAITS: &str = "DO $$ BEGIN LOOP
+    PERFORM pg_stat_clear_snapshot();
+    EXIT WHEN EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'pgoutbox:orders' AND wait_event_type = 'Lock');
+    END LOOP; END $$; COMMIT";
+
 pub(super) struct Fixture {
     pub(super) settings: Settings,
     /// The administrator's connection to the test database.
