@@ -4,15 +4,19 @@
 //! Only a [dedicated](SqlSession::is_dedicated) session prepares statements. Any other gets the
 //! same statement with its arguments written in, so a caller builds its SQL in only one way.
 //!
-//! A prepared statement never reads with an outdated definition. After DDL on a table, the server
-//! resolves the statement's names and plans it again, or fails with [`RESULT_TYPE_CHANGED`].
+//! After DDL on a table, the server resolves a prepared statement's names and plans it again, or
+//! fails with [`RESULT_TYPE_CHANGED`].
+//!
+//! Unlike an ordinary query, `EXECUTE` takes its snapshot *before* it waits for its tables' locks.
+//! If a migration rewrites a table and commits during that wait, the table is empty in that
+//! snapshot. Both ways to run a [`Recurring`] therefore take the locks first.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
+use tokio_postgres::{Error, Row};
 
 use super::limits::Limits;
 use super::session::SqlSession;
@@ -59,9 +63,44 @@ impl Recurring {
         format!("${}::{sql_type}", self.arguments.len())
     }
 
-    /// Returns the SQL that runs `query` in `session`. If necessary, it first prepares `query`
-    /// under `limits`, which waits for the locks on its tables.
+    /// Returns the statements that run `query` in `session`, which must be sent as one message.
+    /// Only the last of them returns rows. If necessary, this first prepares them under `limits`.
+    ///
+    /// `tables` must have the SQL name of every table that `query` reads, except system catalogs,
+    /// which no migration rewrites.
     pub async fn into_sql(
+        self,
+        session: &SqlSession,
+        doing: &str,
+        limits: Limits,
+        tables: &[String],
+        query: String,
+    ) -> Result<String, Failure> {
+        if self.label.is_none() || tables.is_empty() {
+            return self.into_statement(session, doing, limits, query).await;
+        }
+        let lock = self.companion("lock");
+        let lock = lock.into_statement(session, doing, limits, lock_sql(tables)).await?;
+        let execute = self.into_statement(session, doing, limits, query).await?;
+        Ok(format!("{lock}; {execute}"))
+    }
+
+    /// Runs `query`, which returns one row and must read no table that has partitions or children.
+    ///
+    /// This needs no statement for the locks. In the extended protocol, the server describes the
+    /// result before it runs `EXECUTE`, and for that it locks the tables that `query` names.
+    pub async fn query_one(
+        self,
+        session: &SqlSession,
+        doing: &str,
+        query: String,
+    ) -> Result<Row, Failure> {
+        let sql = self.into_statement(session, doing, Limits::INHERITED, query).await?;
+        session.query_one(doing, &sql, &[]).await
+    }
+
+    /// Returns the `EXECUTE` statement for `query`, or `query` itself if it is not to be prepared.
+    async fn into_statement(
         self,
         session: &SqlSession,
         doing: &str,
@@ -80,6 +119,13 @@ impl Recurring {
         }
         Ok(format!("EXECUTE {name} ({})", self.arguments.join(", ")))
     }
+}
+
+/// Returns a query that locks `tables` and their partitions, and reads nothing. `LOCK TABLE` would
+/// fail for a role whose `SELECT` privilege is on columns.
+fn lock_sql(tables: &[String]) -> String {
+    let selects = Vec::from_iter(tables.iter().map(|table| format!("SELECT FROM {table}")));
+    format!("{} LIMIT 0", selects.join(" UNION ALL "))
 }
 
 /// Replaces the session's statement for `label`, and returns the name of the new one.

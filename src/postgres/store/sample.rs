@@ -11,7 +11,7 @@ use super::resend_job::{self, ResendJob};
 use super::schema::{TableState, table_state};
 use super::shards::members::Members;
 use crate::config::PostgresConfig;
-use crate::postgres::client::{HasSqlState as _, Limits, Recurring, SqlSession, SqlState};
+use crate::postgres::client::{HasSqlState as _, Recurring, SqlSession, SqlState};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::relay::instances::StoredToken;
@@ -55,7 +55,8 @@ impl StoreSampler {
             return Ok(None);
         }
 
-        let row = query(session, sample_sql(slot, set)).await;
+        let statement = Recurring::new(session, "store_sample");
+        let row = statement.query_one(session, READING, sample_sql(slot, set)).await;
         self.has_table = row.is_ok();
         match row {
             Ok(row) => Ok(Some(parse(session, &row, set).await)),
@@ -63,12 +64,6 @@ impl StoreSampler {
             Err(failure) => Err(failure),
         }
     }
-}
-
-async fn query(session: &SqlSession, sql: String) -> Result<Row, Failure> {
-    let statement = Recurring::new(session, "store_sample");
-    let sql = statement.into_sql(session, READING, Limits::INHERITED, sql).await?;
-    session.query_one(READING, &sql, &[]).await
 }
 
 /// The column `resend` is read through `to_jsonb`, because an old table may lack it.

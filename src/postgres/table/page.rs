@@ -172,8 +172,11 @@ impl PageQuery {
         );
         let check_statement = statement.companion("check");
         let read = page_sql(table, &rows, limits);
-        let read = statement.into_sql(session, &doing, statement_limits, read).await?;
-        let check = check_statement.into_sql(session, &doing, statement_limits, check).await?;
+        let tables = [table.name.sql()];
+        let read = statement.into_sql(session, &doing, statement_limits, &tables, read).await?;
+        let check = check_statement
+            .into_sql(session, &doing, statement_limits, /* tables */ &[], check)
+            .await?;
         let sql = format!("{read}; {check}");
         let changed =
             || Failure::transient(format!("{doing}: its columns have changed")).code(CHANGED);

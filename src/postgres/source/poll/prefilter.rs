@@ -77,12 +77,8 @@ async fn find_idle_in_chunk(
         Vec::from_iter(tables.iter().filter_map(oid_if_idle)).join(", ")
     );
 
-    // `EXECUTE` takes its snapshot before it waits for a lock, and a table that is rewritten
-    // meanwhile is empty in that snapshot. An earlier statement therefore takes the locks.
-    let selects = tables.iter().map(|table| format!("SELECT FROM {}", table.name.sql()));
-    let lock = format!("{} LIMIT 0", Vec::from_iter(selects).join(" UNION ALL "));
-    let execute = statement.into_sql(session, ERROR_CONTEXT, LIMITS, query).await?;
-    let sql = format!("{lock}; {execute}");
+    let names = Vec::from_iter(tables.iter().map(|table| table.name.sql()));
+    let sql = statement.into_sql(session, ERROR_CONTEXT, LIMITS, &names, query).await?;
     let rows = session.query_text_rows(ERROR_CONTEXT, LIMITS, &sql).await?;
     let oids = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
     Ok(oids.split(' ').filter_map(|oid| oid.parse().ok()).collect())

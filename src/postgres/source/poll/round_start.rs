@@ -29,7 +29,9 @@ impl RoundStart {
             signature_sql.as_deref().unwrap_or("NULL")
         );
         let statement = Recurring::new(session, label);
-        let sql = statement.into_sql(session, ERROR_CONTEXT, Limits::INHERITED, query).await?;
+        let sql = statement
+            .into_sql(session, ERROR_CONTEXT, Limits::INHERITED, /* tables */ &[], query)
+            .await?;
         let rows = session.query_text_rows(ERROR_CONTEXT, Limits::INHERITED, &sql).await?;
 
         let field = |column: usize| rows.first().and_then(|row| row.get(column));

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Subscription;
 use super::link::{Link, WalsenderObservation};
-use crate::postgres::client::{Limits, Recurring, SqlSession, functions};
+use crate::postgres::client::{Recurring, SqlSession, functions};
 use crate::postgres::replication::publication::{self, Coverage, coverage};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::walsender::WalsenderSample;
@@ -180,11 +180,9 @@ async fn sample_with_snapshot(
         (Some(_), None) => "check_walsender",
         (Some(_), Some(_)) => "check_walsender_catalog",
     };
-    let statement = Recurring::new(session, label);
-    let sql = statement.into_sql(session, READING_SNAPSHOT, Limits::INHERITED, sql).await?;
 
     let at = Instant::now();
-    let row = session.query_one(READING_SNAPSHOT, &sql, &[]).await?;
+    let row = Recurring::new(session, label).query_one(session, READING_SNAPSHOT, sql).await?;
     if !row.get::<_, bool>("is_owner") {
         return Err(owner.fencing_failure(session).await);
     }

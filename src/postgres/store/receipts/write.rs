@@ -58,7 +58,7 @@ pub async fn insert(
         rows.join(", ")
     );
     let limits = WRITE_LIMITS.with(QuerySetting::GenericPlan);
-    let sql = statement.into_sql(session, ERROR_CONTEXT, limits, query).await?;
+    let sql = statement.into_sql(session, ERROR_CONTEXT, limits, /* tables */ &[], query).await?;
     session.execute(ERROR_CONTEXT, limits, &format!("{LOCAL_COMMIT} {sql}")).await
 }
 

@@ -165,7 +165,8 @@ impl StateOwner {
             self.claim.lock_epoch_sql()
         );
         let statement = Recurring::new(session, "flush");
-        let sql = statement.into_sql(session, WRITING, Limits::INHERITED, sql).await?;
+        let tables = ["pgoutbox.relay".to_owned()];
+        let sql = statement.into_sql(session, WRITING, Limits::INHERITED, &tables, sql).await?;
         let rows = session.query_text_rows(WRITING, Limits::INHERITED, &sql).await?;
         let Some(xid) = rows.first().and_then(|row| row.get(0)?.parse().ok()) else {
             return Err(self.fencing_failure(session).await);

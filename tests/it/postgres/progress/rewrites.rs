@@ -5,10 +5,18 @@ use serde_json::json;
 
 use super::fixture::{COMMIT_WHEN_A_POLL_WAITS, Fixture, ScenarioResult, expect_first_deliveries};
 
-scenarios!(a_rewrite_does_not_make_one_of_many_tables_look_idle);
+scenarios!(
+    a_rewrite_does_not_make_a_page_look_empty,
+    a_rewrite_does_not_make_one_of_many_tables_look_idle,
+);
 
 /// Leaves the columns as they are, so that the relay has no other reason to repeat a read.
 const REWRITE_OUTBOX: &str = "ALTER TABLE outbox ALTER type TYPE text USING type || ''";
+
+/// With one table, the first statement that waits is the page's.
+async fn a_rewrite_does_not_make_a_page_look_empty(fixture: Fixture) -> ScenarioResult {
+    expect_no_loss_in_rewrites(fixture).await
+}
 
 /// With more than 50 tables, the first statement that waits is the one that finds the idle tables.
 async fn a_rewrite_does_not_make_one_of_many_tables_look_idle(
