@@ -23,6 +23,8 @@ mod fitness;
 mod roster;
 mod token;
 
+use std::time::Duration;
+
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -37,6 +39,16 @@ use super::ownership::Ownership;
 use super::pause::PausedSink;
 use super::status::state::{SinkStatus, State};
 use crate::primitives::host;
+
+/// The time between two exchanges, in each of which an instance reads the other entries and stores
+/// its own.
+pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between the exchanges of an active instance while no other is listed. They only serve
+/// to notice a new one.
+pub const LONE_EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a request to a standby waits for the active instance's entry. A new standby needs three
+/// exchanges to get it: it stores its own entry, the active instance answers, and it reads that.
+pub const ACTIVE_ENTRY_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// What this process knows of itself and of the other instances. Clones share their state, which
 /// continues across reloads.

@@ -1,17 +1,12 @@
 //! Sends an operator's request to the active instance, whether that is this one or another.
 
-use std::time::Duration;
-
 use tokio::time::{Instant, timeout};
 
 use crate::primitives::failure::Failure;
 use crate::relay::control::{ParkedAnswer, ParkedRequest, REQUEST_TIMEOUT};
+use crate::relay::instances::ACTIVE_ENTRY_TIMEOUT;
 use crate::relay::ownership::Ownership;
 use crate::service::status::Status;
-
-/// How long a standby waits for the active instance's entry, which is missing for a moment after
-/// either instance has started.
-const ACTIVE_ENTRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Forwards `request` if another instance is active and the backend supports forwarding, in which
 /// case `status` has a `forwarder`. Otherwise passes it to this instance's relay, or fails if that

@@ -41,7 +41,7 @@ use crate::relay::control::{
 // closes its connection, so that the operator receives every outcome.
 
 /// How long the standby tries to connect and waits for the row to become free.
-const STORE_LIMIT: Duration = Duration::from_secs(4);
+const STORE_LIMIT: Duration = Duration::from_secs(5);
 /// How long the active instance has to begin the request and obtain its result.
 const RUN_LIMIT: Duration = REQUEST_TIMEOUT;
 /// How long the standby waits for the answer.
@@ -366,4 +366,29 @@ fn not_carried_out(reason: &str) -> Failure {
 fn outcome_unknown(reason: &str) -> Failure {
     Failure::transient(format!("the outcome is unknown: {reason}"))
         .fix(format!("before you repeat the request, list the remaining events: `{PARKED_LIST}`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::relay::instances::{
+        ACTIVE_ENTRY_TIMEOUT, EXCHANGE_INTERVAL, LONE_EXCHANGE_INTERVAL,
+    };
+
+    /// Each step comes just after an exchange, and so waits a whole interval for the next.
+    #[test]
+    fn a_request_to_a_new_standby_meets_every_limit() {
+        let time_for_queries = Duration::from_millis(500);
+
+        let standby_is_listed = EXCHANGE_INTERVAL;
+        let active_is_listed = standby_is_listed + LONE_EXCHANGE_INTERVAL;
+        let active_is_known = active_is_listed + EXCHANGE_INTERVAL + time_for_queries;
+        assert!(active_is_known <= ACTIVE_ENTRY_TIMEOUT);
+
+        let request_is_stored = ACTIVE_ENTRY_TIMEOUT + time_for_queries;
+        assert!(request_is_stored <= STORE_LIMIT);
+
+        let request_is_accepted = STORE_LIMIT + EXCHANGE_INTERVAL + time_for_queries;
+        assert!(request_is_accepted + MIN_RUN_TIME <= RUN_LIMIT);
+    }
 }

@@ -34,13 +34,12 @@ use crate::postgres::store::process::ThisProcess;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
-use crate::relay::instances::{InstanceChannel, InstanceEntry, RENEWAL_INTERVAL, StoredRoster};
+use crate::relay::instances::{
+    EXCHANGE_INTERVAL, InstanceChannel, InstanceEntry, LONE_EXCHANGE_INTERVAL, RENEWAL_INTERVAL,
+    StoredRoster,
+};
 use crate::relay::ownership::Ownership;
 
-const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between the exchanges of an active instance while no other is listed. They only serve
-/// to notice a new one.
-const LONE_EXCHANGE_INTERVAL: Duration = Duration::from_secs(3);
 /// The longest time for which an exchange may delay its caller.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A standby that keeps crashing leaves an entry each time. A writer that finds this many removes

@@ -10,6 +10,7 @@ in_both_modes!(
     a_request_that_was_not_accepted_in_time_never_runs,
 );
 on_postgres!(
+    a_standby_that_has_just_started_forwards_a_request,
     a_request_is_forwarded_through_a_pooler,
     a_request_that_the_network_delays_never_runs_late,
     a_standby_checks_its_token_and_passes_errors_on,
@@ -17,6 +18,20 @@ on_postgres!(
 
 async fn a_standby_skips_and_retries_events(server: Server, mode: Mode) {
     assert_standby_skips_and_retries(&Fixture::new(server, mode).await).await;
+}
+
+/// The request does not wait until the two instances know each other.
+async fn a_standby_that_has_just_started_forwards_a_request(server: Server) {
+    let fixture = Fixture::new(server, Mode::Wal).await;
+    let _active = Instance::start_active(&fixture.settings).await;
+    fixture.park_invoices(1).await;
+    let request = fixture.skip_request(1).await;
+
+    let mut standby = Instance::start(&fixture.settings).await;
+    standby.relay.wait_state("standby").await;
+    let (code, body) = standby.post_parked(&request).await.unwrap();
+    assert_eq!(code, 200, "{body}");
+    assert_eq!(fixture.database.parked_numbers("skipped").await, [1]);
 }
 
 async fn a_request_is_forwarded_through_a_pooler(server: Server) {
