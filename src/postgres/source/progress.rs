@@ -128,6 +128,8 @@ pub struct Tracker {
     /// The session's own writes, which do not count as activity on the server.
     own_transactions: OwnTransactions,
     catalog: Arc<Catalog>,
+    /// Whether `catalog` has a table whose rows only the progress horizon can cover.
+    has_table_without_xid: bool,
     /// The catalog is current as of this snapshot.
     catalog_snapshot: PgSnapshot,
     /// `state` does not reflect the catalog yet.
@@ -175,6 +177,7 @@ impl Tracker {
             confirmed: Lsn::ZERO,
             state,
             own_transactions,
+            has_table_without_xid: catalog.has_table_without_xid(),
             catalog: Arc::new(catalog),
             catalog_snapshot: PgSnapshot::default(),
             has_new_catalog: false,
@@ -226,6 +229,14 @@ impl Tracker {
         !self.schedule.has_request(urgency)
     }
 
+    /// Whether the driver must send [`Input::Tick`] as soon as the relay confirms a position.
+    ///
+    /// A pending snapshot may be settled only from a confirmation until the next event. With few
+    /// events, the next confirmation is far off, so the tracker must not miss that moment.
+    pub fn awaits_confirmation(&self) -> bool {
+        self.checkpoints.is_pending_with_few_events(self.reader_progress.events)
+    }
+
     /// Returns when the next [`Input::Tick`] is needed, or `None` while the tracker waits for a
     /// response or a connection.
     fn wake_at(&self, now: Instant) -> Option<Instant> {
@@ -235,7 +246,7 @@ impl Tracker {
             Some(_) => None,
             None => {
                 let next_check = self.next_check(now)?;
-                // New events and confirmations can bring the work forward, but they do not wake the
+                // The reader's progress can bring the work forward, but it does not wake the
                 // driver. A tick runs no query unless a check is due.
                 let next_tick = self.work_at(now).map(|_| now + self.routine_pause());
                 Some(next_tick.map_or(next_check, |at| at.min(next_check)))
@@ -244,7 +255,9 @@ impl Tracker {
     }
 
     fn next_check(&self, now: Instant) -> Option<Instant> {
-        self.schedule.next_check(&self.config, self.routine_pause(), self.work_at(now))
+        let quiet_pause = self.checkpoints.current_quiet_pause();
+        let work_at = self.work_at(now);
+        self.schedule.next_check(self.config.interval, quiet_pause, self.routine_pause(), work_at)
     }
 
     fn routine_pause(&self) -> Duration {

@@ -276,6 +276,11 @@ impl Catalog {
         }
     }
 
+    /// Whether a configured table has no `xid` column.
+    pub fn has_table_without_xid(&self) -> bool {
+        self.tables.values().any(|table| table.xid_column.is_none())
+    }
+
     /// Describes one table, if it exists.
     pub async fn read_table(
         session: &SqlSession,

@@ -83,6 +83,7 @@ pub(super) struct Check {
     pub(super) transactions: u64,
     /// How many events the reader had read.
     pub(super) events: u64,
+    pub(super) has_table_without_xid: bool,
     pub(super) snapshot: WalSnapshot,
     has_read_catalog: bool,
     has_written: bool,
@@ -116,6 +117,7 @@ impl Tracker {
             settled: Some(self.reader_progress.settled(self.confirmed)),
             transactions: self.reader_progress.transactions,
             events: self.reader_progress.events,
+            has_table_without_xid: self.has_table_without_xid,
             snapshot: WalSnapshot::default(),
             has_read_catalog: false,
             has_written: false,
@@ -244,6 +246,7 @@ impl Tracker {
                     self.pinned.note_changed_columns();
                 }
                 self.state.warn_of_column_migrations(&catalog);
+                self.has_table_without_xid = catalog.has_table_without_xid();
                 self.catalog = Arc::new(catalog);
                 self.has_new_catalog = true;
             }

@@ -62,6 +62,9 @@ pub(super) struct Checkpoints {
     /// without an `xid` value counts as processed only below the horizon. This is the `xmax` of
     /// the last snapshot that saw new rows.
     wanted_horizon: u64,
+    /// Whether the latest snapshot fell short of `wanted_horizon` while a table had no `xid`
+    /// column. That table's new rows then need a further snapshot.
+    awaits_horizon: bool,
     /// The server's count of the rows inserted and updated in the tables, and when it was read.
     statistics: Option<(i64, Instant)>,
     /// Whether rows were written since a snapshot was last considered. An update, or an insert
@@ -100,7 +103,18 @@ impl Checkpoints {
         if can_store || self.has_many_events(reader.events) {
             return Some(now);
         }
-        Some(self.taken_at.map_or(now, |at| at + self.quiet_pause))
+        Some(self.taken_at.map_or(now, |at| at + self.current_quiet_pause()))
+    }
+
+    /// Returns how long a small amount of work waits. Rows that await the horizon have waited one
+    /// quiet pause already, so they do not wait for a whole second one.
+    pub(super) fn current_quiet_pause(&self) -> Duration {
+        if self.awaits_horizon { self.quiet_pause.min(SNAPSHOT_INTERVAL) } else { self.quiet_pause }
+    }
+
+    /// Whether a snapshot is pending while few events arrive. `events` is the reader's count.
+    pub(super) fn is_pending_with_few_events(&self, events: u64) -> bool {
+        self.pending.is_some() && !self.has_many_events(events)
     }
 
     /// `events` is the reader's count of events.
@@ -154,7 +168,7 @@ impl Checkpoints {
         let interval = if self.has_many_events(check.events) {
             SNAPSHOT_INTERVAL
         } else {
-            SNAPSHOT_INTERVAL.max(self.quiet_pause)
+            SNAPSHOT_INTERVAL.max(self.current_quiet_pause())
         };
         let is_due = is_final || self.taken_at.is_none_or(|at| now >= at + interval);
         let is_waiting = self.pending.is_some() && settled_snapshot.is_none();
@@ -170,6 +184,8 @@ impl Checkpoints {
         self.transactions = check.transactions;
         self.events = check.events;
         self.taken_at = Some(now);
+        self.awaits_horizon =
+            check.has_table_without_xid && check.snapshot.progress.horizon < self.wanted_horizon;
         // If the new snapshot is already settled, it is stored and the earlier one never is.
         // Without events of its own, the new snapshot therefore inherits the earlier one's
         // time, which would otherwise be lost.

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{TrackerConfig, Urgency};
+use super::Urgency;
 
 /// The least time between two checks.
 pub(super) const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// The least time between two routine checks.
 const ROUTINE_PAUSE: Duration = Duration::from_millis(300);
-/// The usual value of [`TrackerConfig::quiet_pause`].
+/// The usual value of [`TrackerConfig::quiet_pause`](super::TrackerConfig::quiet_pause).
 pub const QUIET_PAUSE: Duration = Duration::from_secs(2);
 
 /// Returns the least time between two checks that are not immediate. A check costs more with more
@@ -60,24 +60,26 @@ impl Schedule {
 
     /// Returns when the next check is due, or `None` during a check or a reconnect.
     ///
-    /// `pause` is the [`routine_pause`]. `work_at` is the time from which a check would have
-    /// something to store or decide, if there is such work.
+    /// `interval` is the time between the checks of an idle relay, and `pause` is the
+    /// [`routine_pause`]. `work_at` is the time from which a check would have something to store or
+    /// decide, if there is such work.
     pub(super) fn next_check(
         &self,
-        config: &TrackerConfig,
+        interval: Duration,
+        quiet_pause: Duration,
         pause: Duration,
         work_at: Option<Instant>,
     ) -> Option<Instant> {
         let checked_at = self.checked_at?;
         let periodic = match work_at {
             Some(work_at) => work_at.max(checked_at + pause),
-            None => checked_at + config.interval,
+            None => checked_at + interval,
         };
         // A request waits for a whole pause, so that one check also serves the requests that arrive
         // meanwhile.
         let after_pause = |requested_at: Instant| requested_at.max(checked_at) + pause;
         let deferred =
-            self.deferred_request.map(|at| after_pause(at).max(checked_at + config.quiet_pause));
+            self.deferred_request.map(|at| after_pause(at).max(checked_at + quiet_pause));
         let routine = self.routine_request.map(after_pause);
         let immediate = self.has_immediate_request.then(|| checked_at + MIN_PAUSE);
         [Some(periodic), deferred, routine, immediate].into_iter().flatten().min()

@@ -30,6 +30,11 @@ struct Session {
     reader: ReaderProgress,
     /// The server's next transaction ID.
     next_xid: u64,
+    /// For how many steps a transaction of another client stays open, and so holds the horizon
+    /// back.
+    horizon_lag: u64,
+    /// Whether the relay confirms events.
+    is_confirming: bool,
     checks: u32,
     writes: u32,
 }
@@ -43,6 +48,8 @@ impl Session {
             now: Instant::now(),
             reader: ReaderProgress::default(),
             next_xid: 1,
+            horizon_lag: 0,
+            is_confirming: true,
             checks: 0,
             writes: 0,
         };
@@ -69,7 +76,9 @@ impl Session {
     fn step(&mut self, has_event: bool) {
         self.now += STEP;
         self.next_xid += 1;
-        self.send(Input::Confirmed(self.reader.last_event_end));
+        if self.is_confirming {
+            self.send(Input::Confirmed(self.reader.last_event_end));
+        }
         self.reader.received = self.wal_end();
         self.reader.idle_position = self.wal_end();
         if has_event {
@@ -103,7 +112,8 @@ impl Session {
             Query::Snapshot => {
                 self.checks += 1;
                 let xid = self.next_xid;
-                let json = format!(r#"{{"snapshot": "{xid}:{xid}:", "horizon": {xid}}}"#);
+                let horizon = xid - self.horizon_lag;
+                let json = format!(r#"{{"snapshot": "{xid}:{xid}:", "horizon": {horizon}}}"#);
                 let progress: Progress = serde_json::from_str(&json).unwrap();
                 // A real snapshot is slightly ahead of the stream.
                 let wal_end = Lsn::new(self.wal_end().as_u64() + 8);
@@ -166,6 +176,52 @@ fn an_event_after_a_quiet_minute_is_stored_within_a_second_of_being_reported() {
     let xid = session.next_xid;
     let delay = session.time_until(|tracker| tracker.state.checkpoint.progress.horizon >= xid);
     assert!(delay < Duration::from_secs(1), "{delay:?}");
+}
+
+/// Returns a session whose snapshot has been pending for half a second, because its one event is
+/// unconfirmed.
+fn session_with_an_unconfirmed_event() -> Session {
+    let mut session = Session { is_confirming: false, ..Session::running(0) };
+    assert!(!session.tracker.awaits_confirmation());
+    session.step(/* has_event */ true);
+    session.time_until(Tracker::awaits_confirmation);
+    for _ in 0..STEPS_PER_SECOND / 2 {
+        session.step(/* has_event */ false);
+    }
+    assert!(session.tracker.awaits_confirmation());
+    session
+}
+
+#[test]
+fn an_awaited_confirmation_stores_the_snapshot_immediately() {
+    let mut session = session_with_an_unconfirmed_event();
+    let writes_before = session.writes;
+    session.send(Input::Confirmed(session.reader.last_event_end));
+    session.send(Input::Tick);
+    assert_eq!(session.writes, writes_before + 1);
+    assert!(!session.tracker.awaits_confirmation());
+}
+
+#[test]
+fn confirmations_do_not_wake_the_driver_while_many_events_arrive() {
+    let mut session = session_with_an_unconfirmed_event();
+    for _ in 0..STEPS_PER_SECOND {
+        session.step(/* has_event */ true);
+    }
+    assert!(!session.tracker.awaits_confirmation());
+}
+
+#[test]
+fn only_a_row_without_an_xid_gets_its_second_snapshot_before_the_quiet_pause() {
+    let is_covered_within_the_pause = |has_table_without_xid| {
+        let mut session = Session { horizon_lag: 50, ..Session::running(0) };
+        session.tracker.has_table_without_xid = has_table_without_xid;
+        session.step(/* has_event */ true);
+        let xid = session.next_xid;
+        let delay = session.time_until(|tracker| tracker.state.checkpoint.progress.horizon >= xid);
+        delay <= QUIET_PAUSE
+    };
+    assert_eq!([true, false].map(is_covered_within_the_pause), [true, false]);
 }
 
 #[test]

@@ -178,6 +178,7 @@ impl Guard {
             input = tokio::select! {
                 failure = session.closed() => return Err(failure),
                 () = sleep_until(self.effects.wake_at.map_or(renew_at, |at| at.min(renew_at))) => Input::Tick,
+                Ok(()) = self.confirmed.changed(), if self.tracker.awaits_confirmation() => Input::Tick,
                 () = self.link.immediate_check.notified() => Input::CheckRequested(Urgency::Immediate),
                 // A busy reader requests a check with every keepalive, so ignore further requests
                 // while one is pending.
