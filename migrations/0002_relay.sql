@@ -39,6 +39,3 @@ ALTER TABLE pgoutbox.relay
     ADD COLUMN IF NOT EXISTS held_by        text,
     ADD COLUMN IF NOT EXISTS held_until     timestamptz,
     ADD COLUMN IF NOT EXISTS resend         jsonb;
-
--- Store a large `resend` value out of line, so that the frequent updates of `polled` do not copy it into the WAL.
-ALTER TABLE pgoutbox.relay SET (toast_tuple_target = 1024);
