@@ -233,8 +233,23 @@ impl Walk<'_> {
             if !has_source || status["monitor"].is_null() || !gaps(&status).is_empty() {
                 return Ok(false);
             }
+            if self.has_unacknowledged_slot_loss(&shard.name(relay))? {
+                return Ok(false);
+            }
         }
         Ok(true)
+    }
+
+    /// Returns whether the stored state says that `slot` was replaced, and `recover` has not
+    /// acknowledged that. A session stores this before it streams, but the status shows the gap
+    /// only after the monitor's next sample.
+    fn has_unacknowledged_slot_loss(&self, slot: &str) -> Result<bool> {
+        let sql = format!(
+            "SELECT 1 FROM pgoutbox.relay WHERE slot = '{slot}/state' \
+             AND polled::jsonb ->> 'replaced_at' IS NOT NULL \
+             AND resend @? '$.possible_losses[*] ? (@.table == null)'"
+        );
+        Ok(!self.sql.rows(&sql)?.is_empty())
     }
 
     /// Ends all faults, and deploys a configuration that can deliver every event.
