@@ -564,8 +564,13 @@ impl<'a> Core<'a> {
     fn abort_unowned_deliveries(&mut self, effects: &Effects) {
         let Context { now, owned_until, pipeline, shutdown, .. } = &mut self.cx;
         let has_expired = owned_until.is_some_and(|at| now.has_reached(at + EXPIRY_GRACE));
-        // A session that reopens keeps the stream, unless its driver finds otherwise.
-        let has_ended = !matches!(effects.end, None | Some(SessionEnd::Reopen));
+        let has_ended = match effects.end {
+            None => false,
+            // A session that reopens keeps the stream, unless its driver finds otherwise. If its
+            // ownership has lapsed, no later step would end the grace period.
+            Some(SessionEnd::Reopen) => owned_until.is_some_and(|at| now.has_reached(at)),
+            Some(_) => true,
+        };
         let is_over = has_expired || has_ended;
         for dispatcher in pipeline.dispatch.sinks_mut() {
             // The grace period after a lost source is of no use to a sink that is down.

@@ -508,3 +508,12 @@ fn a_skip_recalls_the_resent_copy_of_an_event_without_a_key() {
     let resend_and_skip = [Resend(3), Read(4), Skip(3), Resend(4), Run];
     replay(&[SmallWindow], &[&park[..], &resend_and_skip].concat());
 }
+
+/// The new partition ends the session just after its lease has expired, and so before the grace
+/// period for the events in flight is over.
+#[test]
+fn a_session_that_reopens_after_its_lease_has_expired_aborts_its_events() {
+    let expiry = Supersede(crate::actions::Loss::Expiry);
+    let outage = [Run, Outage(RabbitMq, 7), AddPartition];
+    replay(&[], &[&outage[..], &[expiry, Read(3), LoseSource, Wait(11000)]].concat());
+}
