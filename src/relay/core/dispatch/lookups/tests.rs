@@ -19,6 +19,7 @@ use crate::relay::core::dispatch::{Dispatch, Load, Outcomes, SinkDispatcher};
 use crate::relay::core::interface::Now;
 use crate::relay::core::recorder::Recorder;
 use crate::relay::pause::PausedSink;
+use crate::relay::receipt::ReceiptBatch;
 use crate::relay::status::journal::Journal;
 use crate::relay::store::SessionStart;
 use crate::routing::{RoutedEvent, SinkIndex};
@@ -160,7 +161,7 @@ fn a_found_event_has_a_receipt_but_is_no_acknowledgement() {
     assert_eq!(fixture.settled(), [10, 11]);
     assert_eq!(fixture.sent(), [12], "the lane is still in its slow start");
 
-    let receipts = fixture.receipts.unrecorded().flat_map(|batch| batch.receipts());
+    let receipts = fixture.receipts.unrecorded().flat_map(ReceiptBatch::receipts);
     assert_eq!(Vec::from_iter(receipts.map(|receipt| receipt.record)), [Some(RECORD); 2]);
     assert!(fixture.outcomes.acks.is_empty() && fixture.outcomes.accepting_destinations.is_empty());
     let sink = fixture.sink();
