@@ -326,6 +326,14 @@ pub fn max_wait() -> std::time::Duration {
     LIMIT.map_or(std::time::Duration::MAX, std::time::Duration::from_millis)
 }
 
+/// Returns the time limit of a step in reopening a session. That is `limit`, unless a test has
+/// replaced it with `PGOUTBOX_REOPEN_LIMIT_MS`, because a busy host would exceed it.
+pub fn reopen_limit(limit: std::time::Duration) -> std::time::Duration {
+    static LIMIT: std::sync::LazyLock<Option<u64>> =
+        std::sync::LazyLock::new(|| std::env::var("PGOUTBOX_REOPEN_LIMIT_MS").ok()?.parse().ok());
+    if IS_COMPILED_IN { LIMIT.map_or(limit, std::time::Duration::from_millis) } else { limit }
+}
+
 /// Returns whether `PGOUTBOX_RETIRE_TOPICS` is set. It is always false in a release.
 ///
 /// With this variable, a Kafka sink stops monitoring every healthy topic that has nothing in

@@ -346,7 +346,7 @@ impl<'a, S: Source> Driver<'a, S> {
 
         // Only a session that reopens still has events in the sinks' clients. It must not keep them
         // while the database hangs, because a standby may take over meanwhile.
-        let patience_ends = Instant::now() + REOPEN_PATIENCE;
+        let patience_ends = Instant::now() + sabotage::reopen_limit(REOPEN_PATIENCE);
         let deadline =
             self.source.owned_until().map_or(patience_ends, |it| it.instant.min(patience_ends));
 

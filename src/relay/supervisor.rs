@@ -404,7 +404,8 @@ async fn report_idle(
         instances.observe_sinks(&sinks, &pauses);
 
         let holder = holders.borrow_and_update().clone();
-        if matches!(holder, Some(Holder::Instance(_))) || idle_since.elapsed() >= REOPEN_PATIENCE {
+        let is_overdue = idle_since.elapsed() >= sabotage::reopen_limit(REOPEN_PATIENCE);
+        if matches!(holder, Some(Holder::Instance(_))) || is_overdue {
             pipeline.dispatch.abort_deliveries();
         }
         let state = holder.map(|holder| holder.publish(instances));

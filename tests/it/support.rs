@@ -91,7 +91,8 @@ pub(crate) use reader::{ORIGINAL_TIMESTAMP_HEADER, Reader, Record, deduplicated_
 pub(crate) use refusal::{Refusal, code_spans};
 pub(crate) use relay::Relay;
 pub(crate) use services::{
-    RabbitVersion, Server, java, kafka_arguments, kafka_brokers, kafka_libraries, postgres_client,
+    RabbitVersion, Server, cassandra_node, java, kafka_arguments, kafka_brokers, kafka_libraries,
+    postgres_client,
 };
 pub(crate) use settings::Settings;
 pub(crate) use token_server::TokenServer;

@@ -69,6 +69,7 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
+use crate::primitives::sabotage;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Health};
 
@@ -440,7 +441,8 @@ impl Wal {
             lease::take(&session, claim).await
         };
         let timed_out = |_| Err(Failure::transient("timed out waiting for the server"));
-        let taken = timeout(TAKE_LEASE_TIMEOUT, Box::pin(take)).await.unwrap_or_else(timed_out);
+        let limit = sabotage::reopen_limit(TAKE_LEASE_TIMEOUT);
+        let taken = timeout(limit, Box::pin(take)).await.unwrap_or_else(timed_out);
         if let Err(failure) = &taken {
             warn!(%failure, "cannot keep the slot for the next session; a standby may take it");
         }

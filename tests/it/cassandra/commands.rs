@@ -8,7 +8,9 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, assert_fails_with, exit_code_and_output, run_successfully};
-use crate::support::{Browser, OutboxRow, Relay, Settings, free_port};
+use crate::support::{
+    Browser, OutboxRow, Relay, Settings, cassandra_node, free_port, kafka_brokers,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_setting_gets_one_error_with_a_fix() {
@@ -130,7 +132,11 @@ async fn the_example_delivers_a_row() {
         .replace("keyspace: shop", &format!("keyspace: {}", fixture.keyspace.name))
         .replace("outbox.event.", &fixture.topics.name(""));
     // The example's `http` section is cut off, so that the relay gets a free port.
-    let settings = Settings::from_yaml(example.split("\nhttp:").next().unwrap());
+    let mut settings = Settings::from_yaml(example.split("\nhttp:").next().unwrap());
+    // The example reads these variables, which a test does not inherit for a server that was
+    // started on demand.
+    settings.environment.push(("CASSANDRA_NODES", cassandra_node()));
+    settings.environment.push(("KAFKA_BROKERS", kafka_brokers()));
     run_successfully(&settings, "init --create-table");
     fixture.keyspace.insert(OutboxRow::aged(1, 0, 60)).await;
     run_successfully(&settings, "check");

@@ -21,7 +21,9 @@ const REJECT_LARGE_EVENTS: [(&str, &str); 1] = [("max.message.bytes", "2000")];
 async fn a_frozen_replication_connection_is_reported_until_it_recovers() {
     let server = PrivatePostgres::start(Server::Newest, &[]).await;
     let database = Database::create_on(&server.cluster(), "frozen").await;
-    let settings = init_stdout_relay(&database).await;
+    // After this timeout the relay would reconnect, and report its held slot instead of the stall.
+    let settings =
+        init_stdout_relay(&database).await.with("source.postgres.wal_sender_timeout", "1h");
     let mut relay = Relay::streaming(&settings).await;
     let mut browser = open_web_ui(&settings).await;
 

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::outbox::{SinkOutbox, event_number_in};
-use crate::support::{Proxy, Relay, Topics, kafka_brokers, with_stall_timeout};
+use crate::support::{Proxy, Relay, Settings, Topics, kafka_brokers, with_stall_timeout};
 
 /// A webhook whose requests the test answers itself.
 struct ManualWebhook {
@@ -123,7 +123,7 @@ struct Reopening {
 
 impl Reopening {
     /// Adds a partition to the topic of a second sink, for which the relay needs a new session.
-    async fn begin() -> Self {
+    async fn begin(adjust_settings: impl FnOnce(Settings) -> Settings) -> Self {
         let topics = Topics::new(&kafka_brokers(), "reopening");
         topics.create("payment", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let mut webhook = ManualWebhook::start().await;
@@ -143,7 +143,7 @@ impl Reopening {
             .with("source.postgres.url", outbox.database.relay_url_at(database_proxy.port()))
             .with("sinks.payments", kafka)
             .with("routes", routes);
-        let mut relay = Relay::streaming(&settings).await;
+        let mut relay = Relay::streaming(&adjust_settings(settings)).await;
         outbox.database.insert("payment", "payer", 0).await;
         outbox.wait_settled_with_parked([]).await;
 
@@ -156,7 +156,13 @@ impl Reopening {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reopened_session_keeps_a_request_and_waits_for_its_answer() {
-    let mut fixture = Reopening::begin().await;
+    // A relay cancels its requests if the reopening is slow or the database is silent, so both time
+    // limits are out of reach here.
+    let mut fixture = Reopening::begin(|mut settings| {
+        settings.environment.push(("PGOUTBOX_REOPEN_LIMIT_MS", "600000".to_owned()));
+        settings.with("source.postgres.wal_sender_timeout", "10m")
+    })
+    .await;
     fixture.relay.wait_for_log(&["starting a new session"]).await;
 
     // The new session has read the key's events before it sends this one.
@@ -171,7 +177,7 @@ async fn a_reopened_session_keeps_a_request_and_waits_for_its_answer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_reopening_cancels_the_request() {
-    let mut fixture = Reopening::begin().await;
+    let mut fixture = Reopening::begin(|settings| settings).await;
     // The session keeps its connections, but the next one gets none.
     fixture.database_proxy.limit_connections(0);
     fixture.relay.wait_for_log(&["cannot keep the slot for the next session"]).await;

@@ -26,7 +26,7 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
     // this short timeout, the server would disconnect a relay that is too busy to answer it.
     // The checks of the walsender's PID below prove that this never happens.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
-        settings.with("source.postgres.wal_sender_timeout", "2s")
+        settings.halting().with("source.postgres.wal_sender_timeout", "2s")
     })
     .await;
     let Fixture { database, rabbit, settings } = &fixture;
@@ -37,8 +37,8 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
     let half = rows as u64 / 2;
     let first = insert_rows_sql(1..=half);
     let second = copy_rows_sql(half + 1..=2 * half);
-    // The last row has no queue until the first relay is killed, so that relay cannot finish the
-    // transaction.
+    // The last row has no queue until the first relay is killed, and a halting relay does not park
+    // it. That relay therefore cannot finish the transaction, however slowly the test reads.
     let last = "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('late', 'a', 'x')";
     let transaction_end = database.transaction(&format!("{first}; {second}; {last}")).await;
 
@@ -70,6 +70,8 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
     .await;
     // Ignoring duplicates, exactly `rows` messages must have arrived, in order within each key.
     assert_in_order(reader.read_to_end().await, rows);
+    let mut reader = RabbitReader::new(rabbit, &["late"]).await;
+    assert_eq!(deduplicated(reader.read_to_end().await).len(), 1, "the last row must arrive");
 
     // The background writer's payments, which are numbered from 0, have arrived in order too.
     let payments_written = background_writer.stop().await;
