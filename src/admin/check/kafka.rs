@@ -2,8 +2,10 @@
 //! accept and retain all events.
 //!
 //! The submodule `faults` finds a topic's *faults*, which are the settings and states that make it
-//! reject or lose events. `topics` reports them for all topics.
+//! reject or lose events. `topics` reports them for all topics. `duplicates` notes the settings
+//! with which a crash can repeat events.
 
+mod duplicates;
 mod faults;
 mod topics;
 
@@ -68,12 +70,12 @@ pub(super) async fn check(
             let max_event_size = sink.config.source.limits().max_event_size;
             let has_tombstones = sink.config.routes.iter().any(|it| it.message.makes_tombstones);
             findings.extend(topics::check(&sink.subject, &cluster, max_event_size, has_tombstones));
-            if kafka.prevent_duplicates && !cluster.topics.is_empty() {
+            findings.extend(duplicates::notes(sink, kafka));
+            let reads_tails = kafka.prevent_duplicates && duplicates::streams_wal(sink.config);
+            if reads_tails && !cluster.topics.is_empty() {
                 let names = cluster.topics.iter().map(|topic| topic.name.clone()).collect();
-                // A failure would also have kept the cluster from being described.
                 let denied = cluster::topics_without_read_access(kafka, &client_id, names).await;
-                let denied = denied.unwrap_or_default();
-                findings.extend(topics::read_access_note(&sink.subject, &cluster, &denied));
+                findings.extend(topics::read_access_note(&sink.subject, &cluster, denied));
             }
         }
         // The warning reads "topics are not checked", followed by the failure.

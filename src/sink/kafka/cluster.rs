@@ -147,11 +147,12 @@ pub async fn describe_cluster(
 }
 
 /// Returns those of the existing `topics` from which the brokers refuse a fetch. The fetch starts
-/// at the end of a partition. A topic for which no answer arrives is not returned.
+/// at the end of a partition.
 ///
 /// # Errors
 ///
-/// Fails if a property is invalid, or no login token can be obtained.
+/// Fails if a property is invalid, no login token can be obtained, or a fetch gets no answer or
+/// fails for another reason.
 pub async fn topics_without_read_access(
     config: &KafkaConfig,
     client_id: &str,
@@ -167,29 +168,41 @@ pub async fn topics_without_read_access(
         if let Some(token) = &token {
             token.apply_to(client.client());
         }
-        Ok(refused_fetches(&client, &topics))
+        refused_fetches(&client, &topics)
     })
     .await
 }
 
-fn refused_fetches(client: &Reader, topics: &[String]) -> Vec<String> {
+fn refused_fetches(client: &Reader, topics: &[String]) -> Result<Vec<String>, Failure> {
     let starts =
         Vec::from_iter(topics.iter().map(|topic| FetchStart { topic, partition: 0, offset: None }));
-    let Ok(fetcher) = Fetcher::start(client, &starts) else { return Vec::new() };
+    let fetcher = Fetcher::start(client, &starts)
+        .map_err(|code| Failure::transient(format!("cannot start a fetch: {code}")))?;
 
-    // For each topic that has an answer, this says by its index whether the fetch was refused.
+    // For each topic that has an answer, this has its index and the fetch's error code.
     let mut answers = BTreeMap::new();
     let deadline = Instant::now() + FETCH_TIMEOUT;
     while answers.len() < topics.len()
         && let Some(remaining) = deadline.checked_duration_since(Instant::now())
     {
         fetcher.poll(remaining, |index, fetched| {
-            let is_refused = matches!(fetched, Fetched::Error(Code::TopicAuthorizationFailed));
-            answers.insert(index, is_refused);
+            let code = if let Fetched::Error(code) = fetched { code } else { Code::NoError };
+            answers.insert(index, code);
         });
     }
-    let refused = answers.into_iter().filter(|(_, is_refused)| *is_refused);
-    refused.filter_map(|(index, _)| topics.get(index).cloned()).collect()
+
+    let mut refused = Vec::new();
+    for (index, topic) in topics.iter().enumerate() {
+        match answers.get(&index).copied().unwrap_or(Code::OperationTimedOut) {
+            Code::NoError => {}
+            Code::TopicAuthorizationFailed => refused.push(topic.clone()),
+            code => {
+                let message = format!("cannot fetch from topic `{topic}`: {code}");
+                return Err(Failure::transient(message));
+            }
+        }
+    }
+    Ok(refused)
 }
 
 /// Runs a blocking request to the brokers on Tokio's pool of blocking threads.

@@ -198,7 +198,7 @@ impl ErrorContext {
     /// Returns the fix that grants every operation that the sink uses on a topic. Kafka reveals
     /// only one missing operation at a time, so granting just that would take several rounds.
     pub fn delivery_access_fix(&self, topic: &str) -> String {
-        let mut operations = vec!["Write", "Describe", "DescribeConfigs"];
+        let mut operations = vec!["Write", "Read", "Describe", "DescribeConfigs"];
         if self.creates_topics {
             operations.push("Create");
         }
@@ -563,7 +563,8 @@ mod tests {
 
             let add = "--add --allow-principal User:@ --operation";
             let denied = context.topic_failure(name, Code::TopicAuthorizationFailed);
-            let operations = "Write --operation Describe --operation DescribeConfigs";
+            let operations =
+                "Write --operation Read --operation Describe --operation DescribeConfigs";
             assert_fix_runs(denied, "acls", &format!("{add} {operations} --topic @"));
             let creating = ErrorContext { creates_topics: true, ..context.clone() };
             let denied = creating.topic_failure(name, Code::TopicAuthorizationFailed);
@@ -629,6 +630,7 @@ mod tests {
         let context = ErrorContext { uses_iam: true, has_token: true, ..ErrorContext::default() };
         for (failure, action) in [
             (context.topic_failure("t", Code::TopicAuthorizationFailed), "WriteData"),
+            (context.topic_failure("t", Code::TopicAuthorizationFailed), "ReadData"),
             (context.client_failure(Code::ClusterAuthorizationFailed, ""), "WriteDataIdempotently"),
             (context.client_failure(Code::SaslAuthenticationFailed, ""), "Connect"),
         ] {

@@ -153,7 +153,8 @@ impl<'a> Fetcher<'a> {
             let place = native::rd_kafka_event_topic_partition(event.0.as_ptr());
             let found = place.as_ref()?;
             let topic = self.topics.get(CStr::from_ptr(found.topic));
-            let (partition, offset) = (found.partition, found.offset);
+            let partition = found.partition;
+            let offset = found.offset;
             native::rd_kafka_topic_partition_destroy(place);
             Some((*topic?.indexes.get(&partition)?, offset))
         }
@@ -190,11 +191,10 @@ impl Event {
     /// Call this only once, because librdkafka hands out a record only once.
     fn content(&self, error_offset: i64) -> Fetched<'_> {
         let event = self.0.as_ptr();
+        // SAFETY: the event is valid.
+        let code = Code::from(unsafe { native::rd_kafka_event_error(event) });
         // SAFETY: the event is valid, and its message lives as long as it does.
-        let (code, message) = unsafe {
-            let code = Code::from(native::rd_kafka_event_error(event));
-            (code, native::rd_kafka_event_message_next(event).as_ref())
-        };
+        let message = unsafe { native::rd_kafka_event_message_next(event).as_ref() };
         match (code, message) {
             (Code::NoError, Some(message)) => Fetched::Record {
                 offset: u64::try_from(message.offset).unwrap_or_default(),
@@ -235,7 +235,9 @@ unsafe fn record(message: &native::rd_kafka_message_t) -> Record<'_> {
         let has_headers = Code::from(result) == Code::NoError;
         let count = if has_headers { native::rd_kafka_header_cnt(list) } else { 0 };
         for index in 0..count {
-            let (mut name, mut value, mut length) = (ptr::null(), ptr::null(), 0);
+            let mut name = ptr::null();
+            let mut value = ptr::null();
+            let mut length = 0;
             let result = native::rd_kafka_header_get_all(
                 list,
                 index,

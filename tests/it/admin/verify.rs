@@ -15,6 +15,7 @@
 //! | `missing_events` | Events that are really lost, and the resend that `verify` advises for them |
 //! | `skipped_rows` | Rows that `init --existing skip` excluded |
 //! | `held_table` | A tenant whose events wait for a dropped column |
+//! | `open_transaction` | Events behind another producer's open Kafka transaction |
 //!
 //! In a report, `records` counts the Kafka records that were read, and `events` the rows that were
 //! found in Kafka or are missing. `copies` are duplicates, `unknown` records have no row, and a key
@@ -43,6 +44,7 @@ mod other_sinks;
 mod missing_events;
 mod skipped_rows;
 mod held_table;
+mod open_transaction;
 
 use serde_json::Value;
 

@@ -5,6 +5,7 @@
 //! brokers' address and the sink's user.
 
 use super::faults::{self, Fix, TopicFault};
+use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 use crate::sink::kafka::cluster::{Cluster, FoundTopic, TopicCreation};
 
@@ -162,13 +163,22 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-/// Says what the ACL `Read` would give, if the relay may not read the `denied` topics. This is only
-/// a note, because every event is delivered without it.
+/// Says what the ACL `Read` would give, if the relay may not read the `denied` topics, or why
+/// that is unknown. This is only a note, because every event is delivered without it.
 pub(super) fn read_access_note(
     subject: &str,
     cluster: &Cluster,
-    denied: &[String],
+    denied: Result<Vec<String>, Failure>,
 ) -> Option<Finding> {
+    let denied = match denied {
+        Ok(denied) => denied,
+        Err(failure) => {
+            let message = format!(
+                "the ACL `Read`, which prevents duplicates after a crash, is not checked: {failure}"
+            );
+            return Some(Finding::ok(subject, message));
+        }
+    };
     let topics = Vec::from_iter(cluster.topics.iter().filter(|topic| denied.contains(&topic.name)));
     if topics.is_empty() {
         return None;

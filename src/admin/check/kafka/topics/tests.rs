@@ -207,10 +207,19 @@ fn no_acl_is_advised_for_a_service_without_describe_configs() {
 fn one_command_grants_read_on_all_topics_that_lack_it() {
     let topics = vec![healthy("a"), healthy("b"), healthy("c")];
     let cluster = Cluster { topics, ..Cluster::default() };
-    assert!(read_access_note("sink `events`", &cluster, &[]).is_none());
+    assert!(read_access_note("sink `events`", &cluster, Ok(Vec::new())).is_none());
 
-    let denied = ["a".to_owned(), "c".to_owned()];
-    let note = read_access_note("sink `events`", &cluster, &denied).unwrap().to_string();
+    let denied = vec!["a".to_owned(), "c".to_owned()];
+    let note = read_access_note("sink `events`", &cluster, Ok(denied)).unwrap().to_string();
     assert!(note.contains("topics `a`, `c`: a crash or takeover can repeat events"), "{note}");
     assert!(note.contains("--operation Read --topic a --topic c`"), "{note}");
+}
+
+#[test]
+fn a_failed_probe_of_read_access_is_noted() {
+    let cluster = Cluster { topics: vec![healthy("a")], ..Cluster::default() };
+    let failure = Failure::transient("no answer");
+    let note = read_access_note("sink `events`", &cluster, Err(failure)).unwrap();
+    assert_eq!(note.severity, Level::Ok);
+    assert!(note.message.contains("is not checked: no answer"), "{note}");
 }
