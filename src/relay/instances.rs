@@ -238,6 +238,12 @@ impl InstanceChannel {
         drop(self.subscribe().wait_for(|view| view.roster.active().is_some()).await);
     }
 
+    /// Waits until this instance is a standby.
+    pub async fn wait_until_standby(&self) {
+        // The wait cannot fail, because `self` keeps the sender alive.
+        drop(self.subscribe().wait_for(|view| view.ownership.is_standby()).await);
+    }
+
     /// Waits until the roster lists another instance.
     pub(super) async fn wait_for_others(&self) {
         // The wait cannot fail, because `self` keeps the sender alive.
@@ -287,6 +293,18 @@ mod tests {
         );
         let down_sinks = instances.view.borrow().down_sinks.clone();
         assert_eq!(down_sinks, ["down"]);
+    }
+
+    #[test]
+    fn the_wait_until_standby_ends_with_that_ownership_alone() {
+        let instances = InstanceChannel::default();
+        let mut wait = std::pin::pin!(instances.wait_until_standby());
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(wait.as_mut().poll(&mut context).is_pending());
+        instances.set_ownership(Ownership::Obstructed);
+        assert!(wait.as_mut().poll(&mut context).is_pending());
+        instances.set_ownership(Ownership::Standby { holder: "pid 7".to_owned() });
+        assert!(wait.as_mut().poll(&mut context).is_ready());
     }
 
     #[test]

@@ -40,6 +40,8 @@ const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Alerts {
     latest: watch::Sender<LatestAlerts>,
+    /// Changes after each evaluation of the rules.
+    evaluations: watch::Sender<()>,
     tasks: JoinSet<()>,
 }
 
@@ -65,7 +67,14 @@ impl Alerts {
             let status = status.clone();
             self.tasks.spawn(receiver::run_delivery_loop(config, receiver, index, latest, status));
         }
-        self.tasks.spawn(run_evaluation_loop(rules, status.clone(), self.latest.clone()));
+        let (latest, evaluations) = (self.latest.clone(), self.evaluations.clone());
+        self.tasks.spawn(run_evaluation_loop(rules, status.clone(), latest, evaluations));
+    }
+
+    /// Returns a channel that changes after each evaluation, also across reloads. A task that
+    /// follows it needs no timer of its own, which would wake an idle process twice per tick.
+    pub fn evaluations(&self) -> watch::Receiver<()> {
+        self.evaluations.subscribe()
     }
 }
 
@@ -77,11 +86,12 @@ pub fn configured_rules(config: &Config) -> Vec<AlertStatus> {
 }
 
 /// Evaluates the rules at every interval, and reports the results to the log, the status, the
-/// metrics and `latest`.
+/// metrics and `latest`. It then signals `evaluations`.
 async fn run_evaluation_loop(
     mut rules: Vec<RuleState>,
     status: Status,
     latest: watch::Sender<LatestAlerts>,
+    evaluations: watch::Sender<()>,
 ) {
     let metrics = &status.metrics;
     // The history keeps earlier samples, from which rates and durations are computed.
@@ -129,6 +139,7 @@ async fn run_evaluation_loop(
             }
             should_wake_receivers
         });
+        evaluations.send_replace(());
     }
 }
 

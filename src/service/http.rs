@@ -170,8 +170,9 @@ pub async fn bind_free_port(first: SocketAddr) -> Option<TcpListener> {
 }
 
 impl HttpServer {
-    /// Starts a task that serves `status` on `listener`.
-    pub fn start(listener: TcpListener, status: Status) -> Self {
+    /// Starts a task that serves `status` on `listener`, and samples it after the alerts'
+    /// `evaluations`.
+    pub fn start(listener: TcpListener, status: Status, evaluations: watch::Receiver<()>) -> Self {
         if let Ok(address) = listener.local_addr() {
             tracing::info!(%address, "http endpoint listening");
         }
@@ -187,7 +188,7 @@ impl HttpServer {
         let task = tokio::spawn(async move {
             tokio::join!(
                 accept_connections(listener, &endpoint),
-                sampler::sample_forever(&endpoint)
+                sampler::sample_after_evaluations(&endpoint, evaluations)
             );
         });
         Self { status, task }

@@ -105,7 +105,7 @@ impl Service {
         let mut alerts = Alerts::default();
         alerts.follow(&status).await;
         let instance_entry = instance_entry::spawn(status.clone());
-        let server = start_endpoint(listener, config.http_listen, status).await?;
+        let server = start_endpoint(listener, config.http_listen, status, &alerts).await?;
         Ok(Self {
             monitor,
             alerts,
@@ -181,7 +181,8 @@ impl Service {
                     if let Some(server) = self.server.take() {
                         server.stop().await;
                     }
-                    let started = start_endpoint(listener, config.http_listen, status).await;
+                    let started =
+                        start_endpoint(listener, config.http_listen, status, &self.alerts).await;
                     self.server = started.unwrap_or_else(|failure| {
                         error!(%failure, "continuing without the HTTP endpoint");
                         None
@@ -255,13 +256,14 @@ async fn start_endpoint(
     listener: Option<TcpListener>,
     listen: Option<SocketAddr>,
     status: Status,
+    alerts: &Alerts,
 ) -> Result<Option<HttpServer>, Failure> {
     let listener = match (listener, listen) {
         (Some(listener), _) => listener,
         (None, Some(listen)) => http::bind(listen).await?,
         (None, None) => return Ok(None),
     };
-    Ok(Some(HttpServer::start(listener, status)))
+    Ok(Some(HttpServer::start(listener, status, alerts.evaluations())))
 }
 
 /// Runs one relay, which was created from `config`, until it ends. Returns its successor if it was

@@ -1,11 +1,13 @@
-//! Samples the relay's status periodically, for as long as the HTTP endpoint runs.
+//! Samples the relay's status after each evaluation of the alerts, for as long as the HTTP endpoint
+//! runs.
 //!
 //! Each sample adds an [`HourPoint`] to the journal, from which the web UI draws its
 //! charts of the last hour. The last two statuses are also kept, so that the web UI can show rates.
 
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::EndpointState;
 use super::source_figures::SourceFigures;
@@ -13,7 +15,9 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::status::journal::HourPoint;
 use crate::service::status::{Audience, Status, StatusSnapshot, confirmed_lag};
 
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The alerts are also evaluated at a start and at each reload. Rates would be erratic if that
+/// could end an interval that has only just begun.
+const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The relay's cumulative counters at the time of a sample.
 #[derive(Default)]
@@ -24,22 +28,41 @@ struct Totals {
     delivered: u64,
 }
 
-pub(super) async fn sample_forever(endpoint: &EndpointState) {
-    let mut ticks = interval(SAMPLE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub(super) async fn sample_after_evaluations(
+    endpoint: &EndpointState,
+    mut evaluations: watch::Receiver<()>,
+) {
     let mut totals = Totals::default();
     loop {
-        ticks.tick().await;
-        let status = endpoint.status.borrow().clone();
-        let snapshot = status.snapshot(Audience::Operator);
-        if let Some(point) = totals.advance(&status, &snapshot) {
-            status.journal.record_statistics(point);
+        take_sample(endpoint, &mut totals);
+        if wait_for_next_sample(&mut evaluations).await.is_err() {
+            // The alerts end only when the process exits.
+            return;
         }
-
-        let mut samples = endpoint.samples.lock();
-        samples.previous = samples.latest.take();
-        samples.latest = Some(snapshot);
     }
+}
+
+fn take_sample(endpoint: &EndpointState, totals: &mut Totals) {
+    let status = endpoint.status.borrow().clone();
+    let snapshot = status.snapshot(Audience::Operator);
+    if let Some(point) = totals.advance(&status, &snapshot) {
+        status.journal.record_statistics(point);
+    }
+
+    let mut samples = endpoint.samples.lock();
+    samples.previous = samples.latest.take();
+    samples.latest = Some(snapshot);
+}
+
+/// Waits for the first evaluation that is at least [`MIN_SAMPLE_INTERVAL`] away.
+async fn wait_for_next_sample(
+    evaluations: &mut watch::Receiver<()>,
+) -> Result<(), watch::error::RecvError> {
+    let began = Instant::now();
+    while began.elapsed() < MIN_SAMPLE_INTERVAL {
+        evaluations.changed().await?;
+    }
+    Ok(())
 }
 
 impl Totals {
@@ -70,5 +93,28 @@ impl Totals {
             p50: latencies.quantile(0.5),
             p99: latencies.quantile(0.99),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sample_follows_an_evaluation_unless_that_comes_too_soon() {
+        let (sender, mut evaluations) = watch::channel(());
+        let mut wait = pin!(wait_for_next_sample(&mut evaluations));
+        sender.send_replace(());
+        assert!(wait.as_mut().now_or_never().is_none());
+
+        advance(10 * MIN_SAMPLE_INTERVAL).await;
+        assert!(wait.as_mut().now_or_never().is_none(), "the sampler has a timer of its own");
+        sender.send_replace(());
+        assert!(matches!(wait.now_or_never(), Some(Ok(()))));
     }
 }

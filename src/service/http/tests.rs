@@ -39,7 +39,13 @@ async fn start_server_with_requests(
     let status = Status { requests: request_sender, ..Status::example(relay).unwrap() };
     let listener = bind(ANY_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();
-    (sender, TestServer { address, _server: HttpServer::start(listener, status) }, requests)
+    (sender, TestServer { address, _server: serve_without_alerts(listener, status) }, requests)
+}
+
+/// Starts an endpoint that takes only its first sample, because no alerts are evaluated.
+fn serve_without_alerts(listener: TcpListener, status: Status) -> HttpServer {
+    let (_sender, evaluations) = watch::channel(());
+    HttpServer::start(listener, status, evaluations)
 }
 
 /// Sends `request`, and returns everything that arrives until the server closes the connection.
@@ -309,7 +315,7 @@ async fn a_standby_refuses_requests_and_names_the_active_instance() {
     let status = Status { instances, ..Status::example(relay).unwrap() };
     let listener = bind(ANY_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = TestServer { address, _server: HttpServer::start(listener, status) };
+    let server = TestServer { address, _server: serve_without_alerts(listener, status) };
     // Any valid request would do. `refresh` has no parameters, so its JSON form is a bare string.
     let (code, body) = post(&server, TOKEN_HEADER, "\"refresh\"").await;
     assert!(code == 503 && body.contains("held by pid 7"), "{body}");

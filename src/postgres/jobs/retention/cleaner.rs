@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use super::partitions::MissingPartitions;
@@ -38,7 +38,7 @@ const MAX_RUN_INTERVAL: Duration = Duration::from_secs(3600);
 /// only a small fraction.
 const RUNS_PER_RETENTION_PERIOD: u32 = 24;
 
-/// How often the task checks whether this instance has taken over, or has become a standby.
+/// How often the task checks whether this instance has taken over, while it waits for that.
 const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest wait for the next run after a table was locked, or was first seen with unprocessed
@@ -115,6 +115,16 @@ struct CleanerTask {
     needs_recheck: bool,
 }
 
+/// Waits until this process has started a session after the one with `known_epoch`.
+async fn wait_for_new_session(latest_session: &LatestSession, known_epoch: Option<i64>) {
+    loop {
+        sleep(TAKEOVER_CHECK_INTERVAL).await;
+        if latest_session.epoch() != known_epoch {
+            return;
+        }
+    }
+}
+
 impl CleanerTask {
     async fn run(mut self, instances: InstanceChannel) {
         let mut failures = 0;
@@ -141,12 +151,11 @@ impl CleanerTask {
                     RETRY_BACKOFF.jittered_delay(failures - 1)
                 }
             };
-            let next_run_at = Instant::now() + pause;
-            while Instant::now() < next_run_at && !instances.ownership().is_standby() {
-                sleep_until(next_run_at.min(Instant::now() + TAKEOVER_CHECK_INTERVAL)).await;
-                if self.awaits_session && self.latest_session.epoch() != epoch_before_run {
-                    break;
-                }
+            let new_session = wait_for_new_session(&self.latest_session, epoch_before_run);
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = instances.wait_until_standby() => {}
+                () = new_session, if self.awaits_session => {}
             }
         }
     }
