@@ -6,7 +6,7 @@
 //! own figures.
 //!
 //! A result is named `cost/CASE/SIZE/FIGURE`, where `SIZE` is `small` or `large`. Its reference is
-//! the baseline's figure, unless that is zero.
+//! the baseline's figure, unless that is almost zero.
 
 #[path = "cost/meter.rs"]
 mod meter;
@@ -28,6 +28,10 @@ use self::waiting::{Connection, Sink};
 use crate::load::env_number;
 use crate::report::{Report, median};
 use crate::run::{Runs, old_build};
+
+/// A smaller figure of the baseline is no reference, because the report would print it as zero. It
+/// is usually the rounding error of a subtraction, as in `cpu/other` for `pg_recvlogical`.
+const MIN_REFERENCE: f64 = 0.0005;
 
 /// What a trial does. The functions in [`Case::measure`] describe each scenario.
 #[derive(Clone, Copy)]
@@ -210,7 +214,7 @@ fn record(report: &mut Report, case: &Case, runs: &Runs<Figures>, baselines: &[F
     for &Figure { name, unit, .. } in &first_run.0 {
         let values: Vec<f64> = baselines.iter().filter_map(|run| run.value(name)).collect();
         let baseline = (!values.is_empty()).then(|| median(values));
-        let reference = baseline.filter(|value| *value > 0.0);
+        let reference = baseline.filter(|value| *value >= MIN_REFERENCE);
         let value_of = |run: &Figures| run.value(name).unwrap();
         report.record_median(&format!("{}/{name}", case.name), unit, reference, runs, value_of);
 

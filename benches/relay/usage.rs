@@ -112,6 +112,21 @@ impl CpuUsage {
     }
 }
 
+/// Returns how often the threads of a process have gone to sleep, and so have been woken. Unlike
+/// [`CpuUsage::context_switches`], this does not count a thread that has only lost its core to
+/// another.
+pub(crate) fn wakeups(pid: u32) -> f64 {
+    let mut sum = 0.0;
+    for thread in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
+        let Ok(status) = fs::read_to_string(thread.unwrap().path().join("status")) else {
+            continue;
+        };
+        let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+        sum += count.unwrap().trim().parse::<f64>().unwrap();
+    }
+    sum
+}
+
 /// Returns the name of the default TCP congestion control algorithm.
 pub(crate) fn congestion_control() -> String {
     let name = fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control");

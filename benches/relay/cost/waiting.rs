@@ -15,7 +15,7 @@ use crate::load::{SEQ_AND_XID_COLUMNS, create_table_sql_with, create_topic, env_
 use crate::support::{
     Cluster, PrivatePooler, Relay, Sql, Topics, kafka_brokers, postgres_client, wait_until,
 };
-use crate::usage::CpuUsage;
+use crate::usage::{self, CpuUsage};
 
 const WARM_UP_SECONDS: u64 = 5;
 /// The default of `BENCH_IDLE_SECONDS`, which lets the relay's first audit pass.
@@ -128,11 +128,14 @@ async fn measure_idle(trial: &Trial, outbox: &Outbox, pass_time: impl AsyncFn(u6
 
     let meter = trial.start_meter().await;
     let usage_before = CpuUsage::of(reader.pid());
+    let wakeups_before = usage::wakeups(reader.pid());
     pass_time(measured_seconds()).await;
-    let wakeups = CpuUsage::of(reader.pid()).since(&usage_before).context_switches;
+    let wakeups = usage::wakeups(reader.pid()) - wakeups_before;
+    let time_slices = CpuUsage::of(reader.pid()).since(&usage_before).context_switches;
     let costs = meter.finish().await;
     let mut figures = costs.over_time();
     figures.add("wakeups", wakeups / costs.seconds, "per second");
+    figures.add("time-slices", time_slices / costs.seconds, "per second");
 
     match &mut reader {
         SlotReader::Relay(relay) => {
