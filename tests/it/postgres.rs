@@ -27,6 +27,7 @@ pub(crate) mod large_transactions;
 pub(crate) mod polling;
 pub(crate) mod backfill;
 mod page_sizes;
+mod prepared_statements;
 pub(crate) mod server_changes;
 mod column_changes;
 pub(crate) mod parked_table;

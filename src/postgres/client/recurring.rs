@@ -9,17 +9,18 @@
 //!
 //! Unlike an ordinary query, `EXECUTE` takes its snapshot *before* it waits for its tables' locks.
 //! If a migration rewrites a table and commits during that wait, the table is empty in that
-//! snapshot. Both ways to run a [`Recurring`] therefore take the locks first.
+//! snapshot. [`Recurring::into_sql`] and [`Recurring::query_one`] therefore take the locks first.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Error, Row};
 
 use super::limits::Limits;
-use super::session::SqlSession;
+use super::session::{SqlSession, as_json_rows};
 use crate::primitives::failure::Failure;
 
 /// The code of the transient failure when DDL has changed the type of a column that a prepared
@@ -97,6 +98,19 @@ impl Recurring {
     ) -> Result<Row, Failure> {
         let sql = self.into_statement(session, doing, Limits::INHERITED, query).await?;
         session.query_one(doing, &sql, &[]).await
+    }
+
+    /// Runs `query` like [`SqlSession::fetch`], without taking its locks first. A table that is
+    /// being rewritten can appear empty, so the caller must conclude nothing from an empty result.
+    pub async fn fetch_inconclusive<T: DeserializeOwned>(
+        self,
+        session: &SqlSession,
+        doing: &str,
+        limits: Limits,
+        query: &str,
+    ) -> Result<Vec<T>, Failure> {
+        let sql = self.into_statement(session, doing, limits, as_json_rows(query)).await?;
+        session.fetch_json(doing, limits, &sql).await
     }
 
     /// Returns the `EXECUTE` statement for `query`, or `query` itself if it is not to be prepared.

@@ -29,9 +29,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{
-    Client, Error, Row, SimpleQueryMessage, SimpleQueryRow, Statement, ToStatement,
-};
+use tokio_postgres::{Client, Error, Row, SimpleQueryMessage, SimpleQueryRow};
 use tracing::debug;
 
 use super::bind::with_inferred_types;
@@ -406,7 +404,17 @@ impl SqlSession {
         limits: Limits,
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
-        let rows = self.query_text_rows(doing, limits, &as_json_rows(sql)).await?;
+        self.fetch_json(doing, limits, &as_json_rows(sql)).await
+    }
+
+    /// Runs `sql`, whose only column is JSON, and deserializes each row.
+    pub(super) async fn fetch_json<T: DeserializeOwned>(
+        &self,
+        doing: &str,
+        limits: Limits,
+        sql: &str,
+    ) -> Result<Vec<T>, Failure> {
+        let rows = self.query_text_rows(doing, limits, sql).await?;
         let parse = |row: &SimpleQueryRow| {
             let json = row.get(0).unwrap_or_default();
             serde_json::from_str(json).map_err(|error| unexpected_result(doing).cause(error))
@@ -551,27 +559,9 @@ impl SqlSession {
         self.deadline.on_transaction_end();
         ended
     }
-
-    /// Prepares a named statement. Do not call this behind a pooler.
-    pub async fn prepare(&self, doing: &str, sql: &str) -> Result<Statement, Failure> {
-        self.await_response(doing, sql, self.client.prepare(sql)).await
-    }
-
-    /// Runs a prepared statement that returns exactly one row.
-    pub async fn query_prepared(
-        &self,
-        doing: &str,
-        statement: &(impl ToStatement + ?Sized),
-        parameters: &[&(dyn ToSql + Sync)],
-    ) -> Result<Row, Failure> {
-        // A prepared statement's text is not available here. It would only serve to redact an
-        // error.
-        let unknown_sql = "";
-        self.await_response(doing, unknown_sql, self.client.query_one(statement, parameters)).await
-    }
 }
 
-fn as_json_rows(sql: &str) -> String {
+pub(super) fn as_json_rows(sql: &str) -> String {
     format!("SELECT to_json(found)::text FROM ({sql}) AS found")
 }
 

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio_postgres::types::ToSql;
-use tokio_postgres::{Statement, ToStatement};
+use tokio_postgres::Row;
 
 use super::archiver::Archiver;
 use super::idle::IDLE_TIMEOUT_SQL;
 use super::report::SlotReport;
-use crate::postgres::client::{self, Limits, ManagedServer, SqlSession};
+use crate::postgres::client::{self, Limits, ManagedServer, Recurring, SqlSession};
+use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::walsender::IS_BUSY_SQL;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -28,8 +28,8 @@ const ERROR_CONTEXT: &str = "querying slot status";
 const SAMPLE_TIMEOUTS: Limits =
     Limits::INHERITED.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
 
-/// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and the boolean `$2`
-/// says whether to include the other slots.
+/// Returns a [`ServerSample`] as JSON. `$slot$` is the name of the relay's slot, and the boolean
+/// `$include_others$` says whether to include the other slots.
 ///
 /// - `wal` is the end of the WAL. A position that is read a moment later may be past it, so
 ///   `greatest` keeps the lags from being negative.
@@ -44,7 +44,7 @@ const SAMPLE_TIMEOUTS: Limits =
 /// - `holding` lists the five oldest open transactions, which hold the slot back. It omits
 ///   transactions that are younger than a second, and those without an xid, because they have
 ///   written nothing and so retain no WAL.
-/// - [`SlotSampler::prepare`] replaces each `$name$` with an SQL constant, such as
+/// - [`SlotSampler::sample`] replaces each `$name$` with a value or an SQL constant, such as
 ///   [`INBOX_DUPLICATES_SQL`]. `$is_busy$` tests whether the walsender is decoding.
 const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (
@@ -85,8 +85,8 @@ WITH wal AS MATERIALIZED (
     FROM wal, slot
     CROSS JOIN LATERAL (SELECT to_jsonb(slot) AS fields) AS newer
     LEFT JOIN pg_stat_replication_slots AS decoded ON decoded.slot_name = slot.slot_name
-    WHERE slot.slot_name = $1::text::name OR $2
-    ORDER BY slot.slot_name IS DISTINCT FROM $1::text::name, slot.restart_lsn
+    WHERE slot.slot_name = $slot$::name OR $include_others$
+    ORDER BY slot.slot_name IS DISTINCT FROM $slot$::name, slot.restart_lsn
     LIMIT 100
 )
 SELECT json_build_object(
@@ -103,7 +103,7 @@ SELECT json_build_object(
         has_function_privilege('pg_ls_waldir()', 'EXECUTE') AND NOT pg_is_in_recovery(),
     'max_wal_size', pg_size_bytes(current_setting('max_wal_size')),
     'oldest_other_slot', (SELECT json_build_array(slot_name, restart_lsn) FROM slot
-        WHERE wal_status <> 'lost' AND restart_lsn IS NOT NULL AND slot_name IS DISTINCT FROM $1::text::name
+        WHERE wal_status <> 'lost' AND restart_lsn IS NOT NULL AND slot_name IS DISTINCT FROM $slot$::name
         ORDER BY restart_lsn LIMIT 1),
     'foreign_slots', ARRAY(SELECT slot_name FROM slot WHERE database <> current_database()),
     'archiver', (SELECT json_build_object(
@@ -113,9 +113,9 @@ SELECT json_build_object(
         FROM pg_stat_archiver, LATERAL (SELECT (last_failed_time > coalesce(last_archived_time, '-infinity')) IS TRUE) AS last (has_failed)
         WHERE current_setting('archive_mode') <> 'off'),
     'inbox_duplicates', ($inbox_duplicates$),
-    'slot', (SELECT row_to_json(shown) FROM shown WHERE name = $1::text::name),
+    'slot', (SELECT row_to_json(shown) FROM shown WHERE name = $slot$::name),
     'other_slots', (SELECT coalesce(json_agg(shown ORDER BY restart_lsn), '[]')
-        FROM shown WHERE name IS DISTINCT FROM $1::text::name),
+        FROM shown WHERE name IS DISTINCT FROM $slot$::name),
     'walsender', (SELECT row_to_json(sender) FROM (
         SELECT
             slot.active_pid AS pid,
@@ -136,7 +136,7 @@ SELECT json_build_object(
         FROM wal, slot
         LEFT JOIN pg_stat_replication AS replication ON replication.pid = slot.active_pid
         LEFT JOIN pg_stat_activity AS activity ON activity.pid = slot.active_pid
-        WHERE slot.slot_name = $1::text::name AND slot.active_pid IS NOT NULL
+        WHERE slot.slot_name = $slot$::name AND slot.active_pid IS NOT NULL
     ) AS sender),
     'holding', (SELECT coalesce(json_agg(holder), '[]') FROM (
         SELECT * FROM (
@@ -223,10 +223,9 @@ pub(super) struct WalFiles {
     pub(super) segment_age_seconds: Option<f64>,
 }
 
-/// Takes samples with a prepared statement, so it is valid only on the connection that prepared it.
+/// Takes samples. It is valid only on the connection that [`Self::prepare`] has set up.
 #[derive(Debug)]
 pub(super) struct SlotSampler {
-    statement: Statement,
     /// The managed service that hosts the server, such as Amazon RDS, if any.
     managed: Option<ManagedServer>,
 }
@@ -234,13 +233,8 @@ pub(super) struct SlotSampler {
 impl SlotSampler {
     pub(super) async fn prepare(session: &SqlSession) -> Result<Self, Failure> {
         session.set_limits(ERROR_CONTEXT, SAMPLE_TIMEOUTS).await?;
-        let sql = SAMPLE_SQL
-            .replace("$inbox_duplicates$", INBOX_DUPLICATES_SQL)
-            .replace("$idle_timeout$", IDLE_TIMEOUT_SQL)
-            .replace("$is_busy$", IS_BUSY_SQL);
-        let statement = session.prepare(ERROR_CONTEXT, &sql).await?;
         let managed = ManagedServer::detect(session).await?;
-        Ok(Self { statement, managed })
+        Ok(Self { managed })
     }
 
     /// Takes a sample. `slot` is the name of the relay's slot, if it has one yet.
@@ -250,9 +244,16 @@ impl SlotSampler {
         slot: Option<&str>,
         include_other_slots: bool,
     ) -> Result<ServerSample, Failure> {
-        let mut sample: ServerSample =
-            query_json(session, ERROR_CONTEXT, &self.statement, &[&slot, &include_other_slots])
-                .await?;
+        // The values are written in, because with parameters the server would plan every sample.
+        let sql = SAMPLE_SQL
+            .replace("$inbox_duplicates$", INBOX_DUPLICATES_SQL)
+            .replace("$idle_timeout$", IDLE_TIMEOUT_SQL)
+            .replace("$is_busy$", IS_BUSY_SQL)
+            .replace("$include_others$", &include_other_slots.to_string())
+            .replace("$slot$", &slot.map_or_else(|| "NULL".to_owned(), literal));
+        let label = if include_other_slots { "all_slots" } else { "own_slot" };
+        let row = Recurring::new(session, label).query_one(session, ERROR_CONTEXT, sql).await?;
+        let mut sample: ServerSample = parse_json(ERROR_CONTEXT, &row)?;
         sample.report.managed.clone_from(&self.managed);
         Ok(sample)
     }
@@ -261,17 +262,13 @@ impl SlotSampler {
 /// Measures the size of `pg_wal`, and the age of the segment that contains `position`. This
 /// requires [`ServerSample::lists_wal`], and makes the server stat every file in the directory.
 pub(super) async fn wal_files(session: &SqlSession, position: Lsn) -> Result<WalFiles, Failure> {
-    query_json(session, "listing WAL files", WAL_FILES_SQL, &[&position.to_string()]).await
+    let error_context = "listing WAL files";
+    let row = session.query_one(error_context, WAL_FILES_SQL, &[&position.to_string()]).await?;
+    parse_json(error_context, &row)
 }
 
-/// Runs `statement`, which returns one JSON document, and deserializes the document.
-async fn query_json<T: DeserializeOwned>(
-    session: &SqlSession,
-    error_context: &str,
-    statement: &(impl ToStatement + ?Sized),
-    parameters: &[&(dyn ToSql + Sync)],
-) -> Result<T, Failure> {
-    let row = session.query_prepared(error_context, statement, parameters).await?;
+/// Deserializes the JSON document that is the only column of `row`.
+fn parse_json<T: DeserializeOwned>(error_context: &str, row: &Row) -> Result<T, Failure> {
     let text = row.try_get(0).map_err(|error| client::sql_failure(error_context, &error))?;
     serde_json::from_str(text).map_err(|error| Failure::transient(error_context).cause(error))
 }

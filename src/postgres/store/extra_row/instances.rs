@@ -25,7 +25,7 @@ use super::{
     BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL,
 };
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::client::{Recurring, Settings, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::latest_session::LatestSession;
 use crate::postgres::store::lease;
@@ -226,7 +226,9 @@ impl InstanceFollower {
             forwarder.row().content_sql(),
             literal(&forwarder.slot)
         );
-        let mut rows: Vec<InstancesReading> = session.fetch(READING, BRIEF_LOCK_WAIT, &sql).await?;
+        let statement = Recurring::new(session, "exchange");
+        let mut rows: Vec<InstancesReading> =
+            statement.fetch_inconclusive(session, READING, BRIEF_LOCK_WAIT, &sql).await?;
         let Some(reading) = rows.pop() else {
             self.channel.mark_roster_outdated();
             return Ok(None);

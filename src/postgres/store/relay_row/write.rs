@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio_postgres::types::ToSql;
 
 use super::salt;
 use super::stored::{StoredState, is_original_sql};
 use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::client::{Limits, Recurring, SqlSession};
+use crate::postgres::replication::quote::literal;
 use crate::postgres::state::{Checkpoint, State};
 use crate::postgres::store::extra_row::{ExtraRowKind, orphans};
 use crate::postgres::store::format::NEWEST_FORMAT;
@@ -67,39 +67,6 @@ UPDATE pgoutbox.relay
 SET published_to = NULL, published_at = NULL, published_of = NULL, polled = NULL, slot_limit = NULL
 WHERE slot = $1";
 
-/// Writes the state in three steps, each of which runs only if the one before it found its row:
-///
-/// 1. `owner` locks the relay row, if the epoch and the server match. It is always locked before
-///    the state row.
-/// 2. `state` updates the state row. If the transaction ID `$3` is given, that transaction must
-///    have written the row last.
-/// 3. `lease` updates the lease in the relay row, if the caller owns the epoch. It also sets
-///    `updated_at`, which shows when a stopped relay was last active.
-///
-/// The final `set_config` has the same effect as [`LOCAL_COMMIT`].
-///
-/// [`StateWrite::run`] supplies the parameters, and fills in two conditions:
-///
-/// - `$incarnation$` holds if the [`ServerRun`] is unchanged: there was no restart or failover.
-/// - `$is_original$` holds if the state row was not restored from a dump.
-const WRITE_STATE: &str = "\
-WITH owner AS MATERIALIZED (
-    SELECT FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND $incarnation$ FOR NO KEY UPDATE
-), state AS (
-    UPDATE pgoutbox.relay AS state
-    SET polled = $4, resend = coalesce($5::text::jsonb, resend), epoch = pg_current_xact_id()::text::bigint, updated_at = now()
-    WHERE slot = $1 || '/state' AND EXISTS (SELECT FROM owner)
-      AND ($3::bigint IS NULL OR epoch = $3 AND $is_original$)
-    RETURNING epoch
-), lease AS (
-    UPDATE pgoutbox.relay
-    SET held_by = CASE WHEN $8::bigint IS NULL THEN held_by ELSE $7 END,
-        held_until = coalesce(clock_timestamp() + $8::bigint * interval '1 second', held_until),
-        updated_at = now()
-    WHERE slot = $1 AND $6 AND EXISTS (SELECT FROM state)
-)
-SELECT epoch, set_config('synchronous_commit', 'local', true) FROM state";
-
 /// The preconditions and options for one write of the state.
 pub(in crate::postgres::store) struct StateWrite<'a> {
     pub(in crate::postgres::store) slot: &'a str,
@@ -131,31 +98,73 @@ impl StateWrite<'_> {
         session: &SqlSession,
         state: &State,
     ) -> Result<Option<i64>, Failure> {
-        let checkpoint =
-            to_json(&Checkpoint { version: NEWEST_FORMAT, ..state.checkpoint.clone() })?;
-        let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
-        let lease_seconds = self.lease.map(|lease| lease.as_secs().cast_signed());
-        let holds_lease = lease_seconds.is_some_and(|seconds| seconds > 0);
-
-        let parameters: [&(dyn ToSql + Sync); 8] = [
-            // $1 to $3 are the preconditions.
-            &self.slot,
-            &self.epoch,
-            &self.last_writer_xid,
-            // $4 and $5 are the state.
-            &checkpoint,
-            &registry,
-            // $6 says whether to update the relay row.
-            &self.owns_epoch,
-            // $7 and $8 are the holder and the duration of the lease.
-            &holds_lease.then(|| ThisProcess::new().name),
-            &lease_seconds,
-        ];
-        let sql = WRITE_STATE
-            .replace("$incarnation$", self.server_run.condition())
-            .replace("$is_original$", &is_original_sql("state", "$3"));
-        Ok(session.query_opt(WRITING, &sql, &parameters).await?.map(|row| row.get(0)))
+        // Only the writes outside a `StateTransaction` are frequent.
+        let mut statement = match self.last_writer_xid {
+            Some(_) => Recurring::new(session, "write_state"),
+            None => Recurring::default(),
+        };
+        let sql = self.sql(state, &mut statement)?;
+        let row = Box::pin(statement.query_one(session, WRITING, sql)).await?;
+        Ok(row.get(0))
     }
+
+    /// Returns a statement that writes `state` in three steps, each of which runs only if the one
+    /// before it found its row:
+    ///
+    /// 1. `owner` locks the relay row, if the epoch and the [`ServerRun`] match. It is always
+    ///    locked before the state row.
+    /// 2. `state` updates the state row. With a `last_writer_xid`, that transaction must have
+    ///    written the row last, and the row must not have been restored from a dump.
+    /// 3. `lease` updates the lease in the relay row, if the caller owns the epoch. It also sets
+    ///    `updated_at`, which shows when a stopped relay was last active.
+    ///
+    /// The result is the ID of the transaction, or NULL if it wrote nothing. The final `set_config`
+    /// has the same effect as [`LOCAL_COMMIT`].
+    fn sql(&self, state: &State, statement: &mut Recurring) -> Result<String, Failure> {
+        let checkpoint = Checkpoint { version: NEWEST_FORMAT, ..state.checkpoint.clone() };
+        let checkpoint = statement.argument(literal(&to_json(&checkpoint)?), "text");
+        let registry = if self.has_new_registry {
+            literal(&to_json(&*state.registry)?)
+        } else {
+            "NULL".to_owned()
+        };
+        let registry = statement.argument(registry, "text");
+        let is_last_written_by_caller = match self.last_writer_xid {
+            Some(xid) => {
+                let writer = statement.argument(format!("'{xid}'"), "bigint");
+                format!("epoch = {writer} AND {}", is_original_sql("state", &writer))
+            }
+            None => "true".to_owned(),
+        };
+
+        let Self { epoch, owns_epoch, .. } = self;
+        let slot = literal(self.slot);
+        let is_same_run = self.server_run.condition();
+        let lease = self.lease.map(lease_assignments_sql).unwrap_or_default();
+        Ok(format!(
+            "WITH owner AS MATERIALIZED (
+                 SELECT FROM pgoutbox.relay WHERE slot = {slot} AND epoch = {epoch} AND {is_same_run} FOR NO KEY UPDATE
+             ), state AS (
+                 UPDATE pgoutbox.relay AS state
+                 SET polled = {checkpoint}, resend = coalesce({registry}::jsonb, resend),
+                     epoch = pg_current_xact_id()::text::bigint, updated_at = now()
+                 WHERE slot = {slot} || '/state' AND EXISTS (SELECT FROM owner) AND {is_last_written_by_caller}
+                 RETURNING epoch
+             ), lease AS (
+                 UPDATE pgoutbox.relay SET {lease}updated_at = now()
+                 WHERE slot = {slot} AND {owns_epoch} AND EXISTS (SELECT FROM state)
+             )
+             SELECT (SELECT epoch FROM state), set_config('synchronous_commit', 'local', true)"
+        ))
+    }
+}
+
+/// Returns the assignments that give this process the lease for `duration`, or release it if that
+/// is zero. Each is followed by a comma.
+fn lease_assignments_sql(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let holder = if seconds > 0 { literal(&ThisProcess::new().name) } else { "NULL".to_owned() };
+    format!("held_by = {holder}, held_until = clock_timestamp() + interval '{seconds} seconds', ")
 }
 
 /// A transaction that has locked the relay row. After a failure, drop the SQL session to roll it
