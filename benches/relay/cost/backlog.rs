@@ -89,12 +89,13 @@ pub(super) async fn catch_up(trial: &Trial, rows: u64) -> Figures {
     }
     park_all(&outbox, rows).await.terminate().await;
     outbox.configure("routes", json!([{"sink": "out"}]));
+    // The new route makes the relay rewrite every parked row when it starts, which the end of an
+    // outage does not. The pause keeps that work apart from the delivery.
+    Relay::run_command_line(&outbox.settings, "pgoutbox pause");
+    let mut relay = outbox.streaming_relay().await;
 
     let meter = trial.start_meter().await;
-    let mut relay = outbox.streaming_relay().await;
-    // The command's exit code does not matter, because the relay may have delivered all events
-    // already.
-    Relay::subcommand(&outbox.settings, "parked", &["retry", "--all"]);
+    Relay::run_command_line(&outbox.settings, "pgoutbox resume");
     wait_until_delivered(&mut relay, rows).await;
     wait_until_metric(&mut relay, PARKED_METRIC, |parked| parked < 1.0).await;
     meter.finish().await.per_event(rows)
