@@ -48,8 +48,7 @@ fn queues_query() -> String {
                      WHERE slot = $1 AND fate = 'parked' AND NOT {is_fallback}
                      GROUP BY unit_hash, sink, table_schema, table_name, key) AS grouped) AS unit
          CROSS JOIN LATERAL {rows_at_first_place} AS first
-         WHERE first.fate = 'parked'
-         ORDER BY first.commit_lsn, first.ordinal"
+         WHERE first.fate = 'parked'"
     )
 }
 
@@ -73,7 +72,9 @@ struct QueueRow {
 
 /// Returns a summary of each of the relay's queues, oldest first.
 pub async fn queues(session: &SqlSession, slot: &str) -> Result<Vec<ParkedQueueSummary>, Failure> {
-    let found = session.read::<QueueRow>(ERROR_CONTEXT, &queues_query(), &[&slot]).await?;
+    let mut found = session.read::<QueueRow>(ERROR_CONTEXT, &queues_query(), &[&slot]).await?;
+    // The server would need a temporary file to sort many of these wide rows.
+    found.sort_unstable_by_key(|row| (row.commit_lsn, row.ordinal));
     let summarize = |row: QueueRow| ParkedQueueSummary {
         sink: row.sink.as_deref().map(unescape_string),
         schema: unescape_string(&row.table_schema),
@@ -322,8 +323,8 @@ fn add_pages_for_removed_queues(
 ) -> Vec<ParkedPage> {
     let last = pages.last().map(|page| page.first);
     let before_last = page_starts.iter().take_while(|first| Some(**first) != last);
-    let has_page = |first: &Place| pages.iter().any(|page| page.first == *first);
-    let gone: Vec<Place> = before_last.filter(|first| !has_page(first)).copied().collect();
+    let loaded: HashSet<Place> = pages.iter().map(|page| page.first).collect();
+    let gone: Vec<Place> = before_last.copied().filter(|first| !loaded.contains(first)).collect();
     pages.extend(gone.into_iter().map(|first| ParkedPage {
         first,
         events: Vec::new(),

@@ -49,8 +49,8 @@ pub struct LoadCapacity {
 pub(super) struct PagePlan {
     /// The most events of one page.
     pub(super) events: usize,
-    /// The expected cost of a full page.
-    pub(super) cost: usize,
+    /// The expected cost of one event.
+    pub(super) event_cost: usize,
     /// A group starts a load only if it has more room than this.
     pub(super) refill_threshold: usize,
 }
@@ -115,11 +115,11 @@ impl LoadCapacity {
         let event_cost = self.event_cost(average_event_size);
         let room_per_key = room / keys.clamp(1, MAX_SHARING_KEYS);
         let events = (room_per_key / event_cost).clamp(1, max_events);
-        let cost = events * event_cost;
+        let page_cost = events * event_cost;
 
-        let keys_take_turns = keys.saturating_mul(cost) > room;
+        let keys_take_turns = keys.saturating_mul(page_cost) > room;
         let refill_threshold = if keys_take_turns { self.bytes / REFILL_DIVISOR } else { 0 };
-        PagePlan { events, cost, refill_threshold }
+        PagePlan { events, event_cost, refill_threshold }
     }
 }
 

@@ -29,8 +29,8 @@ use crate::relay::core::retry_limit::RetryLimiter;
 /// The most events of one load. The store runs one job at a time, so a larger load would delay the
 /// deletion of delivered pages. A key cannot continue until its delivered page is deleted.
 const MAX_EVENTS_PER_LOAD: usize = 1000;
-/// One load serves up to this many keys of recovered groups, and separately up to this many keys of
-/// failing groups.
+/// One load serves up to this many keys of failing groups, and separately up to this many keys of
+/// recovered groups. The latter can be more if they have too few events to fill their pages.
 const MAX_KEYS_PER_LOAD: usize = 100;
 /// The search of a list for keys that can be retried stops after passing over this many that
 /// cannot.
@@ -91,6 +91,8 @@ pub struct RetryBatch {
     pub page_size: usize,
     /// How many of the pages belong to recovered groups.
     turns: usize,
+    /// The most events that those turns are expected to load.
+    turn_events: usize,
     /// How large the pages of those turns may be.
     plan: PagePlan,
     /// Whether one of the pages is known to start with a large event. A second one would probably
@@ -242,9 +244,11 @@ impl Queues {
             return room > batch.plan.refill_threshold;
         }
         // A further turn must stay within the limits of one load, and needs room beyond the
-        // expected cost of the earlier turns.
-        let max_turns = MAX_KEYS_PER_LOAD.min(MAX_EVENTS_PER_LOAD / batch.plan.events);
-        batch.turns < max_turns && room > batch.turns * batch.plan.cost
+        // expected cost of the earlier turns. This counts events instead of pages, because many
+        // keys with one event each would otherwise need many small loads and removals.
+        let max_events = MAX_EVENTS_PER_LOAD.min(MAX_KEYS_PER_LOAD * batch.plan.events);
+        let fits_into_load = batch.turn_events + batch.plan.events <= max_events;
+        fits_into_load && room > batch.turn_events * batch.plan.event_cost
     }
 
     /// Makes the waiting keys of the selected groups due, so that neither a backoff nor a limiter
@@ -438,6 +442,7 @@ impl Queues {
 
         if self.groups.get_mut(key.group).has_recovered() {
             batch.turns += 1;
+            batch.turn_events += batch.plan.events.min(key.stored_count as usize);
         }
     }
 }

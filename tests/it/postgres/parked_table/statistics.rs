@@ -7,10 +7,13 @@
 
 use pgoutbox::internals::parked::{self, ParkedEvent};
 
-use super::{Fixture, SLOT, place_at};
+use super::{Fixture, SLOT, place_at, rejection_with_code};
 use crate::support::Server;
 
-on_each_postgres!(no_query_scans_the_table_for_each_event_or_page);
+on_each_postgres!(
+    no_query_scans_the_table_for_each_event_or_page,
+    listing_the_queues_does_not_sort_their_errors_in_a_temporary_file
+);
 
 const EVENT_COUNT: u32 = 6000;
 /// The limit on block accesses per event. An index lookup or insertion touches a few blocks, and an
@@ -38,6 +41,22 @@ async fn no_query_scans_the_table_for_each_event_or_page(server: Server) {
         }
     }
     assert!(excesses.is_empty(), "{excesses:#?}");
+}
+
+async fn listing_the_queues_does_not_sort_their_errors_in_a_temporary_file(server: Server) {
+    let fixture = Fixture::new(server).await;
+    // Together, these errors exceed the memory for a sort, but the keys alone do not.
+    let rejected_event = |number: u64| ParkedEvent {
+        refusal: Some(rejection_with_code(&"x".repeat(1200))),
+        ..fixture.event(place_at(number, 0), Some(&number.to_string()))
+    };
+    let events: Vec<_> = (1..=1000).map(rejected_event).collect();
+    fixture.park(&events).await;
+    let limits = "SET work_mem = '1MB'; SET temp_file_limit = 0";
+    fixture.session.batch("forbidding temporary files", limits).await.unwrap();
+
+    let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
+    assert!(queues.iter().map(|queue| queue.first).eq(events.iter().map(|event| event.place)));
 }
 
 /// Runs the queries of an outage, a restart and a catch-up. Returns a description of each step that

@@ -226,6 +226,21 @@ fn destinations_take_turns() {
     });
 }
 
+#[test]
+fn keys_with_one_event_each_fill_a_load() {
+    let keys = 3000;
+    let mut catch_up = CatchUp::recovered(Backlog { keys, destinations: 1, failed_keys: 0 });
+    for key in 0..keys {
+        let id = QueueId::new(Some(SinkIndex(0)), Some(key), place(key, 0));
+        catch_up.queues.update_stored(id, |key| key.stored_count = 1);
+    }
+
+    let batch = catch_up.queues.begin_retries(catch_up.now);
+    assert!(batch.pages.len() > MAX_EVENTS_PER_LOAD / 2, "{}", batch.pages.len());
+    // The limit holds even if the keys have more events than expected.
+    assert!(batch.pages.len() * batch.page_size <= MAX_EVENTS_PER_LOAD);
+}
+
 /// The capacity is divided among at most 400 keys. Up to that number, all keys have a page loaded
 /// at the same time.
 #[test]
