@@ -4,6 +4,7 @@
 //! omitted value, only the length is stored.
 
 mod decode;
+mod encode;
 
 use std::borrow::Cow;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub(super) use self::decode::{ColumnReader, StoredRowError};
+pub(super) use self::encode::{column_arrays, rows_from_arrays_sql};
 use super::text::{TextEncoding, unescape};
 use crate::outbox::{Column, Place, Role, Shape, Value};
 use crate::primitives::failure::{Failure, FailureClass};
@@ -19,8 +21,8 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
 
-/// A larger value is omitted, because the server could not parse it as part of the JSON in which
-/// events are written.
+/// A larger value is omitted, because escaping could make it exceed the server's limit on the size
+/// of a parameter.
 const MAX_STORED_VALUE_BYTES: usize = 64 << 20;
 /// The approximate size of a stored row without its values and key.
 pub(super) const ROW_OVERHEAD_BYTES: usize = 256;
@@ -74,10 +76,10 @@ pub(super) const IS_ERASED: &str = "((fate = 'skipped' AND class LIKE 'erased%')
 pub(super) const REFUSAL_COLUMNS: [&str; 7] =
     ["code", "reason", "fix", "class", "attempts", "first_tried_at", "last_tried_at"];
 
-/// A row of `pgoutbox.parked`, without the columns that the server computes. It is written as JSON,
-/// and read as JSON or [column by column](decode). Its names, IDs and keys are always escaped, and
-/// `column_values` only if `is_escaped` is set.
-#[derive(Debug, Serialize, Deserialize)]
+/// A row of `pgoutbox.parked`, without the columns that the server computes. It is written as
+/// [arrays](encode), and read as JSON or [column by column](decode). Its names, IDs and keys are
+/// always escaped, and `column_values` only if `is_escaped` is set.
+#[derive(Debug, Deserialize)]
 pub(super) struct StoredEvent<'a> {
     pub(super) commit_lsn: Lsn,
     /// The event's number within its transaction.

@@ -2,10 +2,14 @@
 
 use std::collections::HashSet;
 
+use tokio_postgres::types::ToSql;
 use tracing::{error, warn};
 
 use super::lookup::{place_arrays, rows_at_place_sql};
-use super::stored::{COLUMNS, ERASED_CLASS, REFUSAL_COLUMNS, StoredEvent, StoredRefusal};
+use super::stored::{
+    COLUMNS, ERASED_CLASS, REFUSAL_COLUMNS, StoredEvent, StoredRefusal, column_arrays,
+    rows_from_arrays_sql,
+};
 use super::value_row::{Accept, ValueRow, event_and_value_locations_sql};
 use super::{EpochClaim, outbox_row};
 use crate::outbox::{Place, Value};
@@ -69,10 +73,12 @@ pub async fn park(
     }
 
     let context = "writing to `pgoutbox.parked`";
-    let rows =
-        serde_json::to_string(&stored).map_err(|error| Failure::definite(context).cause(error))?;
-    drop(stored);
-    let written = claim.execute_fenced(session, context, &upsert_sql(), &[&rows]).await?;
+    let arrays = column_arrays(stored);
+    let mut parameters: Vec<&(dyn ToSql + Sync)> = Vec::new();
+    for array in &arrays {
+        parameters.push(array);
+    }
+    let written = claim.execute_fenced(session, context, &upsert_sql(), &parameters).await?;
 
     let written: HashSet<Place> = written.into_iter().collect();
     let places = events.iter().map(|event| event.place);
@@ -132,15 +138,14 @@ async fn sees_commit(session: &SqlSession, event: &ParkedEvent) -> Result<bool, 
     Ok(snapshot.is_ok_and(|snapshot| snapshot.sees(snapshot.widen_xid(event.transaction.xid))))
 }
 
-/// Returns the upsert for [`park`]. `$3` has the rows as one JSON array, because they differ in
-/// their number of values, which a two-dimensional PostgreSQL array does not allow.
+/// Returns the upsert for [`park`]. The parameters from `$3` on are the [`column_arrays`].
 ///
 /// After a configuration change, two events can have the same place. The relay identifies waiting
 /// events by their places, so the second is not inserted while the first still waits.
 fn upsert_sql() -> String {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let given = COLUMNS.map(|(name, _)| format!("given.{name}")).join(", ");
-    let column_definitions = COLUMNS.map(|(name, kind)| format!("{name} {kind}")).join(", ");
+    let given_rows = rows_from_arrays_sql(/* first_parameter */ 3);
     // On a conflict, the stored refusal stays unless the new row has one, and only a halted event
     // moves to another queue. An erased event takes no refusal, which could quote its values.
     let keeps_refusal = format!("excluded.reason IS NULL OR kept.class LIKE '{ERASED_CLASS}%'");
@@ -158,7 +163,7 @@ fn upsert_sql() -> String {
     format!(
         "INSERT INTO pgoutbox.parked AS kept (slot, {names}, id_hash, unit_hash)
          SELECT claim.slot, {given}, hashtextextended(given.id, 0), {hash}
-         FROM claim CROSS JOIN json_to_recordset($3::text::json) AS given ({column_definitions})
+         FROM claim CROSS JOIN {given_rows} AS given
          WHERE NOT EXISTS (
              SELECT FROM {rows_at_place} AS other
              WHERE other.id <> given.id AND other.fate IN ('parked', 'halted'))
