@@ -77,7 +77,11 @@ async fn a_partition_with_too_few_replicas_is_not_trusted(server: Server) {
     let mut fixture = Fixture::uninitialized(database, first_broker).await;
     // Parking would take the events out of the stream while the partition rejects them.
     fixture.settings = fixture.settings.halting().with_short_waits();
-    fixture.init(/* partitions */ 1, /* replicas */ 2, &[("min.insync.replicas", "2")]).await;
+    // The broker that is frozen must be the follower. A new leader would refuse to tell its
+    // offsets, which is another reason to discard the tail.
+    fixture.topics.create_led_by_first("order").await;
+    fixture.topics.configure("order", &[("min.insync.replicas", "2")]).await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
     fixture.deliver_and_crash(&THREE_EVENTS).await;
 
     kafka.signal(/* broker */ 1, "STOP");
