@@ -156,7 +156,7 @@ async fn prepare(
         prepared.attempts += 1;
         (prepared.by_label.remove(&label), format!("pgoutbox_{label}_{}", prepared.attempts))
     };
-    let deallocate = replaced.map(|old| format!("DEALLOCATE {}; ", old.name)).unwrap_or_default();
+    let deallocate = replaced.map_or_default(|old| format!("DEALLOCATE {}; ", old.name));
     session.execute(doing, limits, &format!("{deallocate}PREPARE {name} AS {query}")).await?;
 
     let expires_at = Instant::now() + MAX_AGE;

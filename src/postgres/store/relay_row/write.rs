@@ -140,7 +140,7 @@ impl StateWrite<'_> {
         let Self { epoch, owns_epoch, .. } = self;
         let slot = literal(self.slot);
         let is_same_run = self.server_run.condition();
-        let lease = self.lease.map(lease_assignments_sql).unwrap_or_default();
+        let lease = self.lease.map_or_default(lease_assignments_sql);
         Ok(format!(
             "WITH owner AS MATERIALIZED (
                  SELECT FROM pgoutbox.relay WHERE slot = {slot} AND epoch = {epoch} AND {is_same_run} FOR NO KEY UPDATE
