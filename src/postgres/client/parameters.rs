@@ -8,12 +8,13 @@ use crate::primitives::failure::Failure;
 
 /// The name and SQL value of each parameter. `search_path` is empty because every name in the
 /// relay's SQL is qualified. JIT is off because compiling would take longer than the queries.
-const PARAMETERS: [(&str, &str); 13] = [
+const PARAMETERS: [(&str, &str); 14] = [
     ("statement_timeout", "'30s'"),
     ("lock_timeout", "'10s'"),
     ("idle_in_transaction_session_timeout", "'60s'"),
     ("search_path", "''"),
     ("quote_all_identifiers", "off"),
+    ("array_nulls", "on"),
     ("datestyle", "'ISO, MDY'"),
     ("intervalstyle", "'postgres'"),
     ("bytea_output", "'hex'"),

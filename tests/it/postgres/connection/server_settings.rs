@@ -9,6 +9,7 @@ use crate::support::{
 
 on_postgres!(
     settings_of_role_and_database_do_not_change_an_event,
+    a_parked_null_stays_null_although_the_role_turns_array_nulls_off,
     a_byte_that_is_not_utf_8_arrives_from_a_sql_ascii_database,
 );
 
@@ -102,6 +103,26 @@ async fn wait_for_guard_pid(database: &Database) -> String {
     let query = "SELECT pid FROM pg_stat_activity WHERE datname = current_database()
                  AND application_name = 'pgoutbox:orders guard'";
     wait_until("the guard", async || database.sql().value(query).await).await
+}
+
+/// With that setting, the server reads `NULL` in an array literal as a text.
+async fn a_parked_null_stays_null_although_the_role_turns_array_nulls_off(server: Server) {
+    let database = Database::create(server, "nulls").await;
+    database.create_outbox().await;
+    database.sql().run(&format!("ALTER ROLE {} SET array_nulls = off", database.name())).await;
+    // The event matches no route, and so is parked.
+    let routes = json!([{"match": {"aggregate_type": "payment"}}]);
+    let settings = Settings::stdout(&database).with("routes", routes);
+    Relay::init_skipping_rows(&settings, &database.admin_url());
+    let _relay = Relay::streaming(&settings).await;
+
+    let insert =
+        "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'x')";
+    database.sql().run(insert).await;
+    let query = "SELECT (column_values[array_position(column_names, 'payload')] IS NULL)::text
+                 FROM pgoutbox.parked";
+    let is_null = wait_until("the parked event", async || database.sql().value(query).await).await;
+    assert_eq!(is_null, "true");
 }
 
 async fn a_byte_that_is_not_utf_8_arrives_from_a_sql_ascii_database(server: Server) {
