@@ -22,6 +22,7 @@
 
 mod certificate;
 pub mod status;
+pub mod fleet_status;
 pub mod alert;
 pub mod http;
 pub mod signals;
