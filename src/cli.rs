@@ -10,6 +10,7 @@
 //!
 //! Most submodules implement the command of the same name. The others support the commands:
 //!
+//! - `config_args` selects the configuration: a file, a directory of relays, or one relay in it.
 //! - `log` sets up logging, and `screen` prints a command's output as labeled `StatusLine`s. A line
 //!   with an empty label continues the line above it.
 //! - `panic_hook` ends the process when any of its threads panics.
@@ -23,6 +24,7 @@
 //! - `parse` reads the arguments, `help` groups the commands in `--help`, and `manual` generates
 //!   the man pages and shell completions.
 
+mod config_args;
 mod log;
 mod panic_hook;
 mod screen;
@@ -61,14 +63,12 @@ mod json_fields;
 use std::env;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::config::{Config, PostgresConfig};
-use crate::primitives::advice;
+use self::config_args::ConfigArgs;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::stderr::{self, Stderr};
 use crate::primitives::terminal::escape;
@@ -151,65 +151,6 @@ const BROKEN_PIPE_CODE: &str = "EPIPE";
 
 /// The exit code that a shell reports for a program that was killed by SIGPIPE, which is signal 13.
 const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
-
-const DEFAULT_CONFIG_FILE: &str = "pgoutbox.yaml";
-
-// The options with which a command selects its configuration file and shard.
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct ConfigArgs {
-    /// Path to the configuration file
-    #[arg(
-        short,
-        long,
-        value_name = "FILE",
-        env = "PGOUTBOX_CONFIG",
-        default_value = DEFAULT_CONFIG_FILE
-    )]
-    pub(crate) config: PathBuf,
-    /// Use only this shard; overrides PGOUTBOX_SHARD and `shard.index`
-    #[arg(long, value_name = "INDEX")]
-    shard: Option<u32>,
-}
-
-impl ConfigArgs {
-    /// Loads the configuration, and remembers its path so that the commands in printed fixes name
-    /// the same file.
-    pub(crate) fn load(&self) -> Result<Config, Failure> {
-        if self.is_default_file_missing() {
-            return Err(Failure::configuration(format!(
-                "`{DEFAULT_CONFIG_FILE}` not found in the current directory"
-            ))
-            .fix(
-                "specify the file with `-c`, or generate one from your database: `pgoutbox init \
-                 --example --url postgres://… > pgoutbox.yaml`",
-            ));
-        }
-        advice::set_config_file(&self.config);
-        Ok(Config::load(&self.config, self.shard)?)
-    }
-
-    /// Loads the configuration for a command that supports only PostgreSQL, and fails for any other
-    /// source.
-    pub(crate) fn load_postgres(&self, command: &str) -> Result<Config<PostgresConfig>, Failure> {
-        let unsupported =
-            || Failure::configuration(format!("`pgoutbox {command}` needs PostgreSQL"));
-        self.load()?.postgres().ok_or_else(unsupported)
-    }
-
-    /// Fails if `--shard` was given. Commands that always cover all shards call this.
-    pub(crate) fn reject_shard_option(&self, command: &str) -> Result<(), Failure> {
-        if self.shard.is_none() {
-            return Ok(());
-        }
-        let message = format!("`pgoutbox {command}` always covers all shards");
-        Err(Failure::configuration(message).fix("omit `--shard`"))
-    }
-
-    /// Returns whether the path is the default one, and no such file exists.
-    pub(crate) fn is_default_file_missing(&self) -> bool {
-        self.config == Path::new(DEFAULT_CONFIG_FILE) && !self.config.exists()
-    }
-}
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {

@@ -12,7 +12,7 @@ use super::screen::{print, print_json};
 use super::{ConfigArgs, output_failure};
 use crate::admin::route_test::{self, FieldDifference, TestResult};
 use crate::admin::validate::{client_errors, validate};
-use crate::config::{self, Inspection};
+use crate::config;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 use crate::report::finding::{Finding, Level};
@@ -100,14 +100,11 @@ fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
 
 /// Prints the findings about a file. The exit code is 2 for an error, 1 for a warning if `strict`
 /// is set, and else 0.
-fn run_validation(
-    ConfigArgs { config: file, shard }: &ConfigArgs,
-    strict: bool,
-    json: bool,
-) -> Result<ExitCode, Failure> {
+fn run_validation(config: &ConfigArgs, strict: bool, json: bool) -> Result<ExitCode, Failure> {
+    let file = &config.path();
     // Unlike a normal load, an inspection collects all errors, and tolerates unset variables and
     // missing files.
-    let mut findings = validate(file, &Inspection::load(file, *shard)?);
+    let mut findings = validate(file, &config.read()?.inspect(config.shard));
     let has = |level| findings.iter().any(|it| it.severity == level);
     let code: u8 = if has(Level::Error) {
         2
@@ -123,14 +120,11 @@ fn run_validation(
 
 /// Runs the route tests in `files`, each of which compares the message for a sample row with the
 /// expected one.
-fn run_tests(
-    ConfigArgs { config: path, shard }: &ConfigArgs,
-    files: &[PathBuf],
-    json: bool,
-) -> Result<ExitCode, Failure> {
+fn run_tests(selected: &ConfigArgs, files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
+    let path = &selected.path();
     // The tests must run without secrets, so an unset variable or a missing file is an error only
     // if routing needs its value.
-    let config = route_test::routing_config(Inspection::load(path, *shard)?)
+    let config = route_test::routing_config(selected.read()?.inspect(selected.shard))
         .map_err(|error| error.in_file(Some(path)))?;
 
     let mut results = Vec::new();

@@ -23,9 +23,8 @@ use super::endpoint::{fetch_status, relay_at_url, request_failure};
 use super::screen::{print, print_note};
 use super::token::{TokenSource, with_token};
 use super::{ConfigArgs, duration, local_connect_address, output_failure, runtime};
-use crate::config::{ConfigFile, HttpTls, RelayAccess};
+use crate::config::{HttpTls, RelayAccess};
 use crate::net::http_client::RelayPeer;
-use crate::primitives::advice;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
@@ -90,8 +89,7 @@ enum Progress {
 }
 
 pub(super) fn run(arguments: ReloadArgs) -> Result<ExitCode, Failure> {
-    advice::set_config_file(&arguments.config.config);
-    let file = ConfigFile::read(&arguments.config.config)?;
+    let file = arguments.config.read()?;
     let access = file.parse_access(arguments.config.shard)?;
     let file_digest = file.digest();
     let tokens = TokenSource::of_access(&access);
