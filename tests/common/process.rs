@@ -189,7 +189,7 @@ fn spawn(command: Command) -> Child {
 }
 
 /// Sends the signal with this name, and ignores the error if the process has already exited.
-fn send_signal(pid: u32, name: &str) {
+pub(crate) fn send_signal(pid: u32, name: &str) {
     let signal = match name {
         "CONT" => Signal::CONT,
         "HUP" => Signal::HUP,
@@ -202,9 +202,11 @@ fn send_signal(pid: u32, name: &str) {
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).ok();
 }
 
-/// Returns the pids of the current children of the process's main thread.
+/// Returns the pids of the current children of all the process's threads.
 pub(crate) fn children_of(pid: u32) -> Vec<u32> {
-    let list = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let lists = threads.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
+    let list = lists.collect::<Vec<_>>().join(" ");
     list.split_whitespace().filter_map(|child| child.parse().ok()).collect()
 }
 

@@ -33,4 +33,5 @@ mod cassandra;
 mod admin;
 mod service;
 mod cli;
+mod fleet;
 mod release;

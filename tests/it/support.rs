@@ -14,6 +14,7 @@
 //! | `Pool`, `Lent` | Private servers that tests reuse, and one that a test has borrowed |
 //! | `Reader`, `Record` | A consumer of a test's Kafka topics, and a record that it has read |
 //! | `Rabbit`, `EXCHANGE` | A test's RabbitMQ virtual host, which `management` sets up through the HTTP API, and its exchange |
+//! | `FleetFiles`, `Fleet` | A directory of relays, and the supervisor that runs them |
 //! | `Refusal`, `code_spans` | The error and fix of a relay that refuses to start, and the parts of a fix between backticks |
 //! | `TokenServer`, `TokenCheck` | An OAuth token endpoint, and how a Kafka broker validates its tokens |
 //! | `USER`, `PASSWORD` | The credentials of a private Alertmanager |
@@ -58,6 +59,7 @@ mod browser;
 mod settings;
 mod certificates;
 mod relay;
+mod fleet;
 mod valgrind;
 mod refusal;
 mod help;
@@ -68,6 +70,7 @@ pub(crate) use browser::{Browser, Screen};
 pub(crate) use certificates::Certificates;
 pub(crate) use cluster::{Cluster, Sql};
 pub(crate) use database::Database;
+pub(crate) use fleet::{Fleet, FleetFiles};
 pub(crate) use help::commands_in_help;
 pub(crate) use http_mock::HttpMock;
 pub(crate) use kafka_connect::KafkaConnect;

@@ -30,7 +30,7 @@ pub(crate) struct Relay {
     lines: Lines,
     /// The threads that copy standard output and standard error into `lines`.
     collectors: Vec<JoinHandle<()>>,
-    /// The configuration file, or `None` if the process was started from a shell command line.
+    /// The configuration file, or `None` if the caller has provided the whole command line.
     file: Option<ConfigFile>,
 }
 
@@ -85,6 +85,11 @@ impl Relay {
         let mut command = shell_command(line);
         command.stdin(Stdio::null());
         Self::spawn(command, NO_HTTP_PORT, /* file */ None)
+    }
+
+    /// Starts a complete `command`, whose HTTP endpoint will be at `port`.
+    pub(super) fn start_process(command: Command, port: u16) -> Self {
+        Self::spawn(command, port, /* file */ None)
     }
 
     /// Starts one command on a pseudo-terminal, which `script` provides, and types `answer` into
@@ -342,7 +347,7 @@ impl Relay {
 
     /// Calls `probe` until it returns `Ok`. Its `Err` describes the progress so far, and the wait
     /// times out once that stops changing. Panics immediately if the process exits first.
-    async fn wait<T, S: PartialEq + Debug>(
+    pub(super) async fn wait<T, S: PartialEq + Debug>(
         &mut self,
         what: &str,
         mut probe: impl AsyncFnMut() -> Result<T, S>,
@@ -400,7 +405,7 @@ fn shell_command(line: &str) -> Command {
 }
 
 /// Returns the standard output followed by the standard error.
-fn combined_output(output: &Output) -> String {
+pub(super) fn combined_output(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 

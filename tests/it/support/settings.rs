@@ -188,6 +188,15 @@ impl Settings {
         self.literal_yaml.clone().unwrap_or_else(json)
     }
 
+    /// Returns the content of the file for the relay `name` in a directory of relays, which must
+    /// have that name and no `http` section.
+    pub(crate) fn for_fleet(&self, name: &str) -> Value {
+        let mut file = self.file.clone();
+        file["name"] = name.into();
+        file.as_object_mut().unwrap().remove("http");
+        file
+    }
+
     pub(crate) fn http_port(&self) -> u16 {
         let address = self.file["http"]["listen"].as_str().unwrap();
         address.rsplit(':').next().unwrap().parse().unwrap()
