@@ -2,6 +2,8 @@
 //! instead of `key: ${aggregate_id}`. [`Config::warnings`] returns them for display. They never
 //! keep a configuration from loading.
 
+mod shadowing;
+
 use super::{
     AvroConfig, ColumnConfig, Config, Location, RouteConfig, TargetConfig, TemplatePart,
     TemplateText,
@@ -53,6 +55,7 @@ impl Config {
 
         let mut warnings = self.likely_mistakes.clone();
         warnings.extend(mistakes);
+        warnings.extend(shadowing::warnings(&self.routes));
         warnings.sort_by_key(|warning| warning.location);
         warnings.extend(self.unstable_keys_warning());
         warnings
