@@ -170,8 +170,8 @@ impl LeftoverSearch<'_> {
 }
 
 /// Returns the step that explains how to revoke the role's privileges, if it has any. The stored
-/// state does not record a relay's role, so only the operator knows whether a `remaining` relay
-/// shares it.
+/// state does not record a relay's role, so a `remaining` relay may share it, unless it is
+/// streaming as another role.
 fn privileges_step(
     role: &str,
     privileges: &Privileges,
@@ -186,23 +186,31 @@ fn privileges_step(
         return Some(DropStep::Keep(what, why.to_owned()));
     }
 
+    // All shards of a set have the same `set_name`, so a set is named only once.
+    let may_share_role =
+        remaining.iter().filter(|it| !privileges.slots_of_other_roles.contains(&it.row.slot));
+    let mut relay_names: Vec<&str> = may_share_role.map(|stored| stored.set_name()).collect();
+    relay_names.dedup();
+    if !relay_names.is_empty() {
+        let why = format!("a remaining relay ({}) may need them", relay_names.join(", "));
+        return Some(DropStep::Keep(what, why));
+    }
+
     let mut advice = String::new();
+    if let Some(database) = &privileges.other_database {
+        advice.push_str(&format!(
+            "it is also used in database `{database}`, and keeps what it needs there; "
+        ));
+    }
     if let Some(object) = &privileges.other_use {
         advice.push_str(&format!(
             "it also owns or has privileges on {object}, which `init` does not grant; "
         ));
     }
-    // All shards of a set have the same `set_name`, so a set is named only once.
-    let mut relay_names: Vec<&str> = remaining.iter().map(|stored| stored.set_name()).collect();
-    relay_names.dedup();
-    if relay_names.is_empty() {
-        advice.push_str("if nothing else connects as this role, revoke them:");
-    } else {
-        advice.push_str(&format!(
-            "revoke them only if no remaining relay ({}) or other client connects as this role:",
-            relay_names.join(", ")
-        ));
-    }
+    advice.push_str(match privileges.other_database {
+        Some(_) => "if nothing else connects to this database as this role, revoke them:",
+        None => "if nothing else connects as this role, revoke them:",
+    });
     for statement in &privileges.revocations {
         advice.push_str(&format!("{STATEMENT_LINE_BREAK}{statement};"));
     }

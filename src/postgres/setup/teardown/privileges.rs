@@ -21,6 +21,11 @@ pub(super) struct Privileges {
     /// Describes one object unrelated to the relay that the role owns or has privileges on, so
     /// that `DROP ROLE` would fail.
     pub(super) other_use: Option<String>,
+    /// Names one other database in which the role has privileges. The memberships that a relay
+    /// would need there are then left out of `revocations`.
+    pub(super) other_database: Option<String>,
+    /// The slots whose current readers do not depend on this role's privileges.
+    pub(super) slots_of_other_roles: Vec<String>,
 }
 
 impl Privileges {

@@ -3,6 +3,12 @@ WITH relay_role AS (
     SELECT oid, quote_ident(rolname) AS name FROM pg_roles WHERE rolname = $1::text::name
 ), this_database AS (
     SELECT oid, datname, datdba, datacl FROM pg_database WHERE datname = current_database()
+), other_database AS (
+    -- Another relay may use the role in any database in which, or on which, it has privileges.
+    SELECT DISTINCT used.oid, used.datname
+    FROM relay_role, this_database, pg_shdepend, pg_database AS used
+    WHERE refclassid = 'pg_authid'::regclass AND refobjid = relay_role.oid AND used.oid <> this_database.oid
+      AND used.oid = CASE WHEN classid = 'pg_database'::regclass THEN objid ELSE dbid END
 ), own_schema AS (
     SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox'
 ), outbox AS (
@@ -54,24 +60,27 @@ WITH relay_role AS (
       AND (defaclnamespace = 0 OR defaclnamespace IN (SELECT relnamespace FROM outbox))
       AND relay_role.oid IN (SELECT grantee FROM aclexplode(defaclacl))
     UNION ALL
-    -- The memberships that `init` and `check` advise.
+    -- The memberships that `init` and `check` advise. They apply to all databases.
     SELECT DISTINCT 7, format('REVOKE %I FROM %s', granted.rolname, relay_role.name)
     FROM relay_role JOIN pg_auth_members ON member = relay_role.oid JOIN pg_roles AS granted ON granted.oid = roleid
-    WHERE granted.rolname IN ('pg_monitor', 'rds_replication')
+    WHERE granted.rolname IN ('pg_monitor', 'rds_replication') AND NOT EXISTS (SELECT FROM other_database)
 ), other_use AS (
-    SELECT CASE WHEN dbid IN (0, this_database.oid) THEN pg_describe_object(classid, objid, objsubid)
-                ELSE (SELECT format('objects in database %I', datname) FROM pg_database WHERE oid = dbid) END AS description
+    SELECT pg_describe_object(classid, objid, objsubid) AS description
     FROM relay_role, this_database, pg_shdepend
     WHERE refclassid = 'pg_authid'::regclass AND refobjid = relay_role.oid
+      AND dbid IN (0, this_database.oid)
+      AND NOT (classid = 'pg_database'::regclass AND objid <> this_database.oid)
       -- The relay's publications are reported by their own steps, and memberships end with the role.
-      AND NOT (dbid IN (0, this_database.oid) AND (
-              classid IN ('pg_publication'::regclass, 'pg_default_acl'::regclass, 'pg_auth_members'::regclass)
-              OR EXISTS (SELECT FROM object
-                         WHERE catalog = classid AND object.oid = objid
-                           AND (deptype = 'a' OR $3::boolean AND schema IN (SELECT oid FROM own_schema)))))
+      AND classid NOT IN ('pg_publication'::regclass, 'pg_default_acl'::regclass, 'pg_auth_members'::regclass)
+      AND NOT EXISTS (SELECT FROM object
+                      WHERE catalog = classid AND object.oid = objid
+                        AND (deptype = 'a' OR $3::boolean AND schema IN (SELECT oid FROM own_schema)))
 )
 SELECT ARRAY(SELECT statement FROM revocation ORDER BY place, statement) AS revocations,
        (SELECT min(description) FROM other_use) AS other_use,
+       (SELECT min(datname::text) FROM other_database) AS other_database,
+       ARRAY(SELECT slot_name::text FROM pg_replication_slots JOIN pg_stat_activity ON pid = active_pid
+             WHERE NOT pg_has_role(usesysid, relay_role.oid, 'USAGE')) AS slots_of_other_roles,
        -- `init` grants INSERT only for moving scheduled events.
        EXISTS (SELECT FROM outbox
                WHERE pg_has_role(relay_role.oid, relowner, 'USAGE')

@@ -109,10 +109,10 @@ async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(serv
         .with("source.postgres.publication", &*other);
     init(&database, &second, &[]).await;
 
-    // The second relay may use the same role, so the statements come with a caveat.
+    // The second relay may use the same role, so nothing is revoked.
     let output = run_drop_ok(&database, &first, &["--dry-run"]).await;
-    assert!(output.contains(&format!("only if no remaining relay ({other})")), "{output}");
-    assert!(output.contains("ON TABLE pgoutbox.relay FROM"), "{output}");
+    assert!(output.contains(&format!("a remaining relay ({other}) may need")), "{output}");
+    assert!(!output.contains("REVOKE"), "{output}");
 
     // This drops the second relay with the first relay's configuration. The first relay still needs
     // its role, so nothing is revoked.
