@@ -24,6 +24,7 @@
 
 mod connection;
 mod due_slot;
+mod upkeep;
 pub mod check;
 pub mod validate;
 pub mod route_test;

@@ -8,6 +8,8 @@
 //! of one. A drop removes the current, the pending and the replaced shards, whose slots and
 //! publications may still exist.
 
+mod ended_upkeep;
+mod retirement;
 mod trial;
 
 use std::collections::BTreeSet;
@@ -19,7 +21,7 @@ use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::setup::teardown::{self, RelayToDrop};
 use crate::postgres::store::extra_row::incomplete;
 use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{resend_job, shards};
+use crate::postgres::store::{StoredState, resend_job, shards};
 use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
@@ -64,6 +66,11 @@ impl DropPlan {
         let fix = failure.known_fix().unwrap_or_default();
         let fix = format!("{fix} `{}`", self.options.command_line(&["--force"]));
         Err(failure.fix(fix))
+    }
+
+    /// Returns the stored states of all relays in the database.
+    fn all_states(&self) -> &[StoredState] {
+        self.relays.first().map_or_default(|relay| relay.relays.as_slice())
     }
 }
 
@@ -138,7 +145,21 @@ async fn plan_with_session(
     if options.force {
         warnings.extend(running_poller_warnings(&session, &relays).await);
     }
-    Ok(DropPlan { session, slot_session, options, relays, refusal, steps, warnings })
+    let mut plan = DropPlan { session, slot_session, options, relays, refusal, steps, warnings };
+    if is_configured_relay {
+        // A table that cannot be described must not keep an operator from dropping a slot.
+        let ended = ended_upkeep::warnings(&plan.session, config, plan.all_states()).await;
+        plan.warnings.extend(ended.unwrap_or_else(|failure| {
+            vec![format!(
+                "cannot tell whether this ends a table's retention, marking or schedule: {failure}"
+            )]
+        }));
+        // `--retire` cannot be combined with `--slot`.
+        if plan.options.slot.is_none() {
+            plan.suggest_retirement().await;
+        }
+    }
+    Ok(plan)
 }
 
 /// Warns of the polling relays that a forced drop leaves running. Unlike a slot's reader, they have

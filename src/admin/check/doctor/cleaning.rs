@@ -1,10 +1,12 @@
 //! Checks, for `pgoutbox check`, that retention can delete each table's old rows, and that a table
 //! with daily partitions has one for tomorrow.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::default_partition::blocked_by_default_partition;
-use crate::config::{OnOperation, Operation, RetentionConfig, TableConfig};
+use crate::admin::upkeep::{OtherRelays, Upkeep, UpkeepByOthers, any_relay};
+use crate::config::{OnOperation, Operation, RetentionConfig};
 use crate::postgres::jobs::retention::{
     CleanedTable, CleaningMethod, MissingPartitions, PARTITION_DAYS_AHEAD,
 };
@@ -12,6 +14,7 @@ use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live;
+use crate::postgres::store::StoredState;
 use crate::postgres::table::Table;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -26,7 +29,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     }
     let tables = publication::configured_tables(context.session, &context.config.source).await?;
     let catalog = context.catalog().await?;
-    findings.extend(unbounded_growth(tables.iter().filter(|it| catalog.find(it).is_some())));
+    let existing_tables: Vec<&Table> =
+        tables.iter().filter_map(|it| catalog.find(it)).map(Arc::as_ref).collect();
+    findings.extend(missing_retention(context, &existing_tables).await?);
     for table in &tables {
         // The check of the publication reports a table that does not exist.
         if let Some(retention) = &table.retention
@@ -39,26 +44,63 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     Ok(findings)
 }
 
-/// Returns one note for all tables without `retention`. It is not a warning, because the
-/// application may delete the rows itself.
-fn unbounded_growth<'a>(tables: impl Iterator<Item = &'a TableConfig>) -> Option<Finding> {
+/// Returns one note for each group of tables that have no `retention` and share the reason why they
+/// may grow. It is not a warning, because the application may delete the rows itself.
+async fn missing_retention(
+    context: &Context<'_>,
+    tables: &[&Table],
+) -> Result<Vec<Finding>, Failure> {
     // Any `on_delete` setting but `ignore` declares that rows must never be deleted. Such a table
     // grows on purpose and cannot have `retention`, so it gets no note.
-    let mut growing = tables.filter(|table| {
-        table.retention.is_none() && table.policy_for(Operation::Delete) == OnOperation::Ignore
-    });
-    let subject = format!("table `{}`", TableName::from(growing.next()?));
-    let mut message =
-        "has no `retention`, so it grows forever unless something else deletes its rows".to_owned();
-    let others = growing.count();
-    if others > 0 {
-        message += &format!("; the same holds for {}", counted(others as u64, "more table"));
+    let lacks_retention = |table: &&Table| {
+        let config = &table.config;
+        config.retention.is_none() && config.policy_for(Operation::Delete) == OnOperation::Ignore
+    };
+    // The state may be missing or unreadable, which is reported elsewhere.
+    let relays = StoredState::all(context.session).await.unwrap_or_default();
+    let others = OtherRelays::of(context.config, &relays)?;
+
+    let mut groups: BTreeMap<(String, Option<String>), Vec<&Table>> = BTreeMap::new();
+    for table in tables.iter().copied().filter(lacks_retention) {
+        let note = describe_growth(&others.find(&Upkeep::Retention, table));
+        groups.entry(note).or_default().push(table);
     }
+
+    let mut findings = Vec::new();
+    for ((mut message, fix), tables) in groups {
+        let [first, rest @ ..] = tables.as_slice() else { continue };
+        if !rest.is_empty() {
+            let more = counted(rest.len() as u64, "more table");
+            message = format!("{message}; the same holds for {more}");
+        }
+        let finding = Finding::ok(format!("table `{}`", first.name), message);
+        findings.push(match fix {
+            Some(fix) => finding.fix(fix),
+            None => finding,
+        });
+    }
+    Ok(findings)
+}
+
+/// Returns the message and the fix for a table for which this relay has no `retention`.
+fn describe_growth(others: &UpkeepByOthers) -> (String, Option<String>) {
+    let message = match others {
+        UpkeepByOthers::DoneBy(slot) => {
+            return (format!("is cleaned by the `retention` of relay `{slot}`"), None);
+        }
+        UpkeepByOthers::Unknown(slots) => {
+            let relays = any_relay(slots);
+            return (format!("needs no `retention` here if {relays} has it"), None);
+        }
+        UpkeepByOthers::NotDone(_) => {
+            "has no `retention`, so it grows forever unless something else deletes its rows"
+        }
+    };
     let fix = format!(
         "add `retention: {{keep: 7d}}` to its entry in `source.postgres.tables` (see \
          docs/cleaning.md), and run `{INIT} --url ADMIN`"
     );
-    Some(Finding::ok(subject, message).fix(fix))
+    (message.to_owned(), Some(fix))
 }
 
 /// Reports how retention removes the table's old rows, or why it cannot. Returns `None` if the

@@ -1,0 +1,41 @@
+//! Implements the first half of `pgoutbox drop --retire`, which removes one of a table's relays
+//! while the application writes.
+
+use std::time::Duration;
+
+use crate::admin::drop::{self, DropOptions};
+use crate::cli::runtime;
+use crate::cli::screen::print_note;
+use crate::cli::wait::wait_for_delivery;
+use crate::config::{Config, PostgresConfig, Secret};
+use crate::primitives::failure::Failure;
+
+/// Checks that other relays deliver the new events, and waits until this one has delivered the
+/// earlier ones. Returns whether the drop must then be forced, which loses no event any more.
+pub(super) fn hand_over(
+    config: &Config<PostgresConfig>,
+    admin_url: Option<Secret>,
+    timeout: Duration,
+) -> Result<bool, Failure> {
+    let successors = {
+        let runtime = runtime()?;
+        let options = DropOptions { url: admin_url, slot: None, force: false, trial: None };
+        let plan = runtime.block_on(drop::plan(config, options))?;
+        // A relay that has stopped with nothing left to deliver needs no successor.
+        if plan.check().is_ok() {
+            return Ok(false);
+        }
+        runtime.block_on(plan.check_retirement())?
+    };
+
+    // The wait begins after the check, so the successors have every event that it leaves out.
+    wait_for_delivery(&config.to_generic(), timeout)?;
+    print_note("the relay has delivered everything that was committed before this command");
+    for slot in successors {
+        print_note(&format!("relay `{slot}` delivers the later events"));
+    }
+    if config.member.is_none() {
+        print_note("after the drop, stop the relay's process, and do not restart it with `--init`");
+    }
+    Ok(true)
+}
