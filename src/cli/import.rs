@@ -2,9 +2,11 @@
 //! pgoutbox.
 //!
 //! The YAML goes to standard output. A summary of the assumptions, and of the differences that
-//! consumers would see, goes to standard error. The conversion itself is in `admin::import`.
+//! consumers would see, goes to standard error. With `--all`, each connector's YAML goes to a file
+//! of its own instead. The conversion itself is in `admin::import`.
 
-use std::fs::File;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,16 +14,23 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use super::output_failure;
-use crate::admin::import::{self, ConverterChoice, DifferenceKind, ImportRequest, Input};
-use crate::config::text;
+use crate::admin::import::{
+    self, ClusterConnector, ConverterChoice, DifferenceKind, ImportRequest, Imported, Input,
+};
+use crate::config::{FleetMember, text};
 use crate::primitives::failure::Failure;
+use crate::primitives::terminal::escape;
 
 const EXAMPLES: &str = "\
 Examples:
   pgoutbox import debezium connector.json --worker connect-distributed.properties > orders.yaml
   pgoutbox import debezium connector.json --key-converter string --value-converter json > orders.yaml
   pgoutbox import debezium compose.yaml --connector orders > orders.yaml
-  curl -s localhost:8083/connectors/orders | pgoutbox import debezium - > orders.yaml";
+  curl -s localhost:8083/connectors/orders | pgoutbox import debezium - > orders.yaml
+  curl -s 'localhost:8083/connectors?expand=info' | pgoutbox import debezium - --all --out relays";
+
+const MERGED_PASSWORDS_NOTE: &str = "The connectors have different passwords, but their files all \
+                                     read `PGPASSWORD`. Give each `password` its own variable or file.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -47,6 +56,12 @@ struct DebeziumArgs {
     /// Connector to import from a file with several, by name or number
     #[arg(long, value_name = "NAME")]
     connector: Option<String>,
+    /// Import every outbox connector in the file, and list the connectors that are skipped
+    #[arg(long, requires = "out", conflicts_with = "connector")]
+    all: bool,
+    /// Directory in which `--all` writes one file for each relay; no file is overwritten
+    #[arg(long, value_name = "DIRECTORY", requires = "all", conflicts_with = "connector")]
+    out: Option<PathBuf>,
     /// Kafka Connect worker's properties, environment variables, compose file or Strimzi
     /// KafkaConnect
     #[arg(long, value_name = "FILE")]
@@ -72,6 +87,36 @@ struct DebeziumArgs {
     accept: Vec<String>,
 }
 
+impl DebeziumArgs {
+    /// Fails under `--strict` if there is a difference that `--accept` does not name. A
+    /// *difference* is a way in which the relay's records would differ from Debezium's.
+    fn check_strictness(&self, imported: &Imported) -> Result<(), Failure> {
+        let mut accepted = Vec::new();
+        for (kind, name) in DifferenceKind::ALL {
+            if self.accept.iter().any(|given| given == name) {
+                accepted.push(kind);
+            }
+        }
+        let unaccepted = imported.summary.unaccepted(&accepted);
+        if !self.strict || unaccepted.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::fixable("consumers may see different records").fix(format!(
+            "resolve the items above, or add `--accept {}`",
+            Vec::from_iter(unaccepted).join(",")
+        )))
+    }
+
+    fn summary_of(&self, imported: &Imported) -> String {
+        if self.strict {
+            // The alternate format labels each difference with its name for `--accept`.
+            format!("{:#}", imported.summary)
+        } else {
+            imported.summary.to_string()
+        }
+    }
+}
+
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     let OtherRelay::Debezium(arguments) = arguments.from;
     let file = path_unless_stdin(&arguments.file);
@@ -85,47 +130,112 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
 
     let text = read(file)?;
     let worker_text = worker_file.map(read).transpose()?;
-    let imported = import::debezium(&ImportRequest {
+    let request = ImportRequest {
         input: Input { text: &text, file },
         connector: arguments.connector.as_deref(),
         worker: worker_text.as_deref().map(|text| Input { text, file: worker_file.flatten() }),
         converters: [
-            arguments.key_converter,
-            arguments.value_converter,
-            arguments.header_converter,
+            arguments.key_converter.clone(),
+            arguments.value_converter.clone(),
+            arguments.header_converter.clone(),
         ],
         overrides: &arguments.set,
-    })?;
-
-    // A *difference* is a way in which the relay's records would differ from Debezium's. Look up
-    // the kinds that `--accept` names.
-    let mut accepted = Vec::new();
-    for (kind, name) in DifferenceKind::ALL {
-        if arguments.accept.iter().any(|given| given == name) {
-            accepted.push(kind);
-        }
-    }
-    let unaccepted = imported.summary.unaccepted(&accepted);
-    let fails_strict_check = arguments.strict && !unaccepted.is_empty();
-    if !fails_strict_check {
-        io::stdout().write_all(imported.yaml.as_bytes()).map_err(output_failure)?;
-    }
-
-    let summary = if arguments.strict {
-        // The alternate format labels each difference with its name for `--accept`.
-        format!("{:#}", imported.summary)
-    } else {
-        imported.summary.to_string()
     };
-    io::stderr().write_all(summary.as_bytes()).map_err(output_failure)?;
-
-    if fails_strict_check {
-        return Err(Failure::fixable("consumers may see different records").fix(format!(
-            "resolve the items above, or add `--accept {}`",
-            Vec::from_iter(unaccepted).join(",")
-        )));
+    match &arguments.out {
+        Some(directory) if arguments.all => import_all(&request, &arguments, directory)?,
+        _ => import_one(&request, &arguments)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn import_one(request: &ImportRequest<'_>, arguments: &DebeziumArgs) -> Result<(), Failure> {
+    let imported = import::debezium(request)?;
+    let strictness = arguments.check_strictness(&imported);
+    if strictness.is_ok() {
+        io::stdout().write_all(imported.yaml.as_bytes()).map_err(output_failure)?;
+    }
+    report(&arguments.summary_of(&imported))?;
+    strictness
+}
+
+/// Writes a file for each outbox connector. Fails if it writes none, or if `--strict` rejects one.
+fn import_all(
+    request: &ImportRequest<'_>,
+    arguments: &DebeziumArgs,
+    directory: &Path,
+) -> Result<(), Failure> {
+    let cluster = import::debezium_cluster(request)?;
+    let mut names = BTreeSet::new();
+    let mut written_count = 0_usize;
+    // These are printed last, where many summaries cannot hide them.
+    let mut skipped = Vec::new();
+    let mut strictness = Ok(());
+    for ClusterConnector { label, relay } in cluster.connectors {
+        let named = relay.and_then(|(name, it)| Ok((FleetMember::new(directory, &name)?, it)));
+        let (member, imported) = match named {
+            Ok(named) => named,
+            Err(error) => {
+                skipped.push(format!("{label}: {error}"));
+                continue;
+            }
+        };
+
+        let path = member.path();
+        let summary = arguments.summary_of(&imported);
+        if !names.insert(member.name) {
+            skipped.push(format!(
+                "{label}: an earlier connector also becomes `{}`: import it with `--connector` and \
+                 `--set name=NAME`",
+                path.display()
+            ));
+        } else if let Err(failure) = arguments.check_strictness(&imported) {
+            report(&format!("Rejected {}\n{summary}\n", escape(&label)))?;
+            skipped.push(format!("{label}: {failure}"));
+            strictness = Err(failure);
+        } else if create_file(directory, &path, &imported.yaml)? {
+            written_count += 1;
+            report(&format!("Wrote {}\n{summary}\n", escape(&path.to_string_lossy())))?;
+        } else {
+            skipped.push(format!("{label}: `{}` already exists", path.display()));
+        }
+    }
+
+    for line in &skipped {
+        report(&format!("Skipped {}\n", escape(line)))?;
+    }
+    report(&format!("Files written: {written_count}. Skipped: {}.\n", skipped.len()))?;
+    if written_count > 0 && cluster.has_merged_passwords {
+        report(&format!("{MERGED_PASSWORDS_NOTE}\n"))?;
+    }
+    strictness?;
+    if written_count == 0 {
+        return Err(Failure::fixable("no connector was imported"));
+    }
+    Ok(())
+}
+
+/// Creates the file at `path` and its `directory`. Returns false if the file already exists.
+fn create_file(directory: &Path, path: &Path, text: &str) -> Result<bool, Failure> {
+    let cannot_write = |path: &Path, error: io::Error| {
+        Failure::fixable(format!("cannot write to `{}`", path.display())).cause(error)
+    };
+    fs::create_dir_all(directory).map_err(|error| cannot_write(directory, error))?;
+    let mut file = match File::create_new(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(false),
+        Err(error) => return Err(cannot_write(path, error)),
+    };
+    if let Err(error) = file.write_all(text.as_bytes()) {
+        // The next import would skip a truncated file, which might even be a valid configuration.
+        let _ = fs::remove_file(path);
+        return Err(cannot_write(path, error));
+    }
+    Ok(true)
+}
+
+/// Writes `text` to standard error.
+fn report(text: &str) -> Result<(), Failure> {
+    io::stderr().write_all(text.as_bytes()).map_err(output_failure)
 }
 
 /// Parses the value of `--set` into a name and a value.

@@ -18,6 +18,20 @@ const EXPORT_FIX: &str = "import the output of `curl HOST:8083/connectors/NAME`"
 const READABLE_FORMS: &str =
     "the import reads only JSON, YAML, Java properties and files of environment variables";
 
+/// Removes the connectors from `contents`, which was parsed from `text`, and returns them without
+/// duplicates. Fails if there is none.
+pub(super) fn take_connectors(
+    contents: &mut FileContents,
+    text: &str,
+) -> Result<Vec<Candidate>, ConfigError> {
+    let all = deduplicate(std::mem::take(&mut contents.connectors));
+    if all.is_empty() {
+        let unreadable = contents.unreadable.drain(..).next();
+        return Err(unreadable.unwrap_or_else(|| no_connector_error(contents, text)));
+    }
+    Ok(all)
+}
+
 /// Removes the connectors from `contents`, which was parsed from `text`, and returns the one to
 /// import.
 ///
@@ -28,12 +42,7 @@ pub(super) fn choose_connector(
     text: &str,
     wanted: Option<&str>,
 ) -> Result<Candidate, ConfigError> {
-    let mut all = deduplicate(std::mem::take(&mut contents.connectors));
-    if all.is_empty() {
-        let unreadable = contents.unreadable.drain(..).next();
-        return Err(unreadable.unwrap_or_else(|| no_connector_error(contents, text)));
-    }
-
+    let mut all = take_connectors(contents, text)?;
     let is_match = |(index, candidate): &(usize, &Candidate)| match wanted {
         Some(wanted) => name(candidate) == Some(wanted) || wanted.parse() == Ok(index + 1),
         None => all.len() == 1 || class::is_outbox(&candidate.options),
@@ -132,7 +141,7 @@ fn deduplicate(all: Vec<Candidate>) -> Vec<Candidate> {
     all.filter(|(index, _)| kept_indices.contains(index)).map(|(_, candidate)| candidate).collect()
 }
 
-fn name(candidate: &Candidate) -> Option<&str> {
+pub(super) fn name(candidate: &Candidate) -> Option<&str> {
     candidate.options.value("name")
 }
 

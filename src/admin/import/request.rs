@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::class::{self, ConverterChoice};
 use super::connector::DebeziumConnector;
-use super::form::{FileContents, NO_LOCATION};
+use super::form::{Candidate, FileContents, NO_LOCATION};
 use super::options::{CONNECTOR_CLASS_OPTION, Options, Setting, without_server_prefix};
 use super::other_sink::{self, SINK_TYPE_OPTION};
 use super::summary::Summary;
@@ -48,18 +48,27 @@ pub(crate) struct ImportRequest<'a> {
 impl ImportRequest<'_> {
     /// Parses the inputs, and returns the chosen connector with its effective options.
     pub(super) fn connector(&self) -> Result<DebeziumConnector, ConfigError> {
-        let in_worker_file = self.worker.map(read_worker_file).transpose()?;
-        self.merge_options(in_worker_file).map_err(|error| error.in_file(self.input.file))
+        let workers = self.read_workers()?;
+        let in_file = |error: ConfigError| error.in_file(self.input.file);
+        let mut contents = FileContents::parse(self.input.text).map_err(in_file)?;
+        let chosen = choice::choose_connector(&mut contents, self.input.text, self.connector)
+            .map_err(in_file)?;
+        self.merge_options(chosen, &contents, workers).map_err(in_file)
     }
 
-    /// Chooses the connector and merges its options. `workers` are those of the `--worker` file, if
-    /// one was given.
-    fn merge_options(
+    /// Returns the workers of the `--worker` file, if one was given.
+    pub(super) fn read_workers(&self) -> Result<Option<Vec<Worker>>, ConfigError> {
+        self.worker.map(read_worker_file).transpose()
+    }
+
+    /// Merges the options of `chosen`, which was found in `contents`. `workers` are those of
+    /// [`Self::read_workers`].
+    pub(super) fn merge_options(
         &self,
+        chosen: Candidate,
+        contents: &FileContents,
         workers: Option<Vec<Worker>>,
     ) -> Result<DebeziumConnector, ConfigError> {
-        let mut contents = FileContents::parse(self.input.text)?;
-        let chosen = choice::choose_connector(&mut contents, self.input.text, self.connector)?;
         let mut options = chosen.options;
         let mut summary = Summary::default();
         for assumption in chosen.assumptions {
@@ -74,7 +83,7 @@ impl ImportRequest<'_> {
         // Only Debezium Server, which runs without Kafka Connect, has `sink.*` options.
         let is_debezium_server = options.settings.iter().any(|it| it.name.starts_with("sink."));
         if is_debezium_server {
-            apply_environment(&mut options, contents.server_environments, &mut summary)?;
+            apply_environment(&mut options, contents.server_environments.clone(), &mut summary)?;
         }
         let original_sink = options.value(SINK_TYPE_OPTION).map(str::to_owned);
         for (name, value) in self.overrides {
@@ -95,7 +104,7 @@ impl ImportRequest<'_> {
             }
         } else {
             let has_worker_file = workers.is_some();
-            let workers = workers.unwrap_or(contents.workers);
+            let workers = workers.unwrap_or_else(|| contents.workers.clone());
             let names: Vec<String> = workers.iter().filter_map(|it| it.name.clone()).collect();
             // `chosen.cluster` names the Strimzi `KafkaConnect` that runs the connector, if any.
             let worker = choice::choose_worker(workers, chosen.cluster.as_deref())?;

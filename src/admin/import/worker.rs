@@ -31,7 +31,7 @@ const MAX_REPORTED_VARIABLES: usize = 10;
 /// How many entries of Strimzi's `authentication.config` are read.
 const MAX_AUTHENTICATION_OPTIONS: usize = 100;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Worker {
     /// The resource's name, if the worker is a Strimzi `KafkaConnect`.
     pub(super) name: Option<String>,
