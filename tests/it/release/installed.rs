@@ -130,7 +130,8 @@ async fn a_bare_system_with_the_package_prints_an_event() {
         let version = machine.run("pgoutbox --version");
         assert!(version.stdout.starts_with(b"pgoutbox "), "{version:?}");
 
-        let units = "pgoutbox.service pgoutbox.path pgoutbox@orders.service pgoutbox@orders.path";
+        let units = "pgoutbox.service pgoutbox.path pgoutbox@orders.service pgoutbox@orders.path \
+                     pgoutbox-fleet.service";
         // systemd 249 also searches the working directory for units, and warns about the system's
         // own if that is `/`.
         let verification =

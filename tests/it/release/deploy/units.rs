@@ -22,6 +22,30 @@ fn systemd_restarts_after(code: i32) -> bool {
     !values("RestartPreventExitStatus").contains(&code.to_string())
 }
 
+/// The two units repeat their restart policy, credentials and sandbox, which must not drift apart.
+#[test]
+fn the_unit_for_a_directory_differs_only_in_how_it_runs_its_processes() {
+    let service_section = |name: &str| -> Vec<String> {
+        let unit = read_repo_file(&format!("deploy/systemd/{name}.service"));
+        let (_, section) = unit.split_once("[Service]").unwrap();
+        section.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
+    };
+    let single = service_section("pgoutbox");
+    let fleet = service_section("pgoutbox-fleet");
+
+    let missing: Vec<_> = single.iter().filter(|line| !fleet.contains(line)).collect();
+    assert_eq!(missing, ["ExecStart=/usr/bin/pgoutbox run -c /etc/pgoutbox/%N.yaml"]);
+    let added: Vec<_> = fleet.iter().filter(|line| !single.contains(line)).collect();
+    let expected = [
+        "ExecStart=/usr/bin/pgoutbox run -c /etc/pgoutbox/relays",
+        "KillMode=mixed",
+        "OOMPolicy=continue",
+        "TasksMax=infinity",
+        "LimitNOFILE=65536",
+    ];
+    assert_eq!(added, expected);
+}
+
 /// Runs `pgoutbox run` until it fails, and returns its exit code and its last error message.
 fn run_until_failure(settings: &Settings) -> (i32, String) {
     let output = Relay::command(settings, "run", &[]);
