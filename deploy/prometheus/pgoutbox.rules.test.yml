@@ -1520,3 +1520,187 @@ tests:
               summary: "orders: the slot is inactive"
               description: "No client is reading the slot, so WAL accumulates."
               runbook_url: docs/runbooks/slot-inactive.md
+  - name: PgoutboxRelayRefused
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="running"}'
+        values: "1x7 stale _x7 1x8"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="refused"}'
+        values: "_x8 1x7 stale"
+      - series: 'pgoutbox_fleet_relay_file_refused{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0x3 1x11 0x8"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="payments", state="running"}'
+        values: "1x24"
+      - series: 'pgoutbox_fleet_relay_file_refused{job="pgoutbox", instance="a:7432", relay="payments"}'
+        values: "0x24"
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: PgoutboxRelayRefused
+        exp_alerts: []
+      - eval_time: 90s
+        alertname: PgoutboxRelayRefused
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: its changed file was refused"
+              description: "The relay keeps its previous configuration, but will not start after a restart of the supervisor. `pgoutbox config validate` shows the error."
+              runbook_url: docs/many-relays.md#a-relay-is-refused
+      - eval_time: 3m
+        alertname: PgoutboxRelayRefused
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+              state: refused
+            exp_annotations:
+              summary: "orders is not running, because its file was refused"
+              description: "Nothing is delivered, and an existing slot retains WAL. `pgoutbox config validate` shows the error."
+              runbook_url: docs/many-relays.md#a-relay-is-refused
+      - eval_time: 5m
+        alertname: PgoutboxRelayRefused
+        exp_alerts: []
+  - name: PgoutboxRelayRestarting
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="running"}'
+        values: "1x80"
+      - series: 'pgoutbox_fleet_relay_restarts_total{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0x7 1+1x4 5x67"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="payments", state="running"}'
+        values: "1x80"
+      - series: 'pgoutbox_fleet_relay_restarts_total{job="pgoutbox", instance="a:7432", relay="payments"}'
+        values: "0x7 1 2x71"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="dropped", state="stopped"}'
+        values: "1x80"
+      - series: 'pgoutbox_fleet_relay_restarts_total{job="pgoutbox", instance="a:7432", relay="dropped"}'
+        values: "0x7 1+1x4 5x67"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: PgoutboxRelayRestarting
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: PgoutboxRelayRestarting
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders keeps restarting"
+              description: "It has exited at least three times in ten minutes. The supervisor's log has the cause, and `pgoutbox check` tests the relay."
+              runbook_url: docs/many-relays.md#a-relay-keeps-restarting
+      - eval_time: 15m
+        alertname: PgoutboxRelayRestarting
+        exp_alerts: []
+  - name: PgoutboxRelayRemoved
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="running"}'
+        values: "1x3 stale"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="removed"}'
+        values: "_x4 1x7 stale"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="payments", state="stopped"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: PgoutboxRelayRemoved
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: PgoutboxRelayRemoved
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+              state: removed
+            exp_annotations:
+              summary: "orders: its file was removed, but the relay was not dropped"
+              description: "Its slot still retains WAL. Put the file back, run `pgoutbox drop`, and remove the file again."
+              runbook_url: docs/many-relays.md#a-relay-was-removed
+      - eval_time: 4m
+        alertname: PgoutboxRelayRemoved
+        exp_alerts: []
+  - name: PgoutboxFleetUnreadable
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_fleet_directory_problem{job="pgoutbox", instance="a:7432"}'
+        values: "0x3 1x7 0x8"
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: PgoutboxFleetUnreadable
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: PgoutboxFleetUnreadable
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+            exp_annotations:
+              summary: "a:7432 cannot apply its directory of relays"
+              description: "The directory is unreadable or empty, or `_fleet.yaml` was refused. The relays keep running, but no change is applied."
+              runbook_url: docs/many-relays.md#the-directory-cannot-be-applied
+      - eval_time: 4m
+        alertname: PgoutboxFleetUnreadable
+        exp_alerts: []
+  - name: PgoutboxNoRelayActive ends when a relay of a directory is dropped
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_fleet_directory_problem{job="pgoutbox", instance="a:7432"}'
+        values: "0x40"
+      - series: 'pgoutbox_active{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1x3 stale"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="running"}'
+        values: "1x3 stale"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="removed"}'
+        values: "_x4 1x19 stale"
+      - series: 'pgoutbox_active{job="pgoutbox", instance="a:7432", relay="payments"}'
+        values: "1x3 stale"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="payments", state="running"}'
+        values: "1x3 stale"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="payments", state="stopped"}'
+        values: "_x4 1x36"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: PgoutboxNoRelayActive
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              relay: orders
+            exp_annotations:
+              summary: "No instance of relay orders is active"
+              description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
+              runbook_url: docs/runbooks/no-relay-active.md
+      - eval_time: 8m
+        alertname: PgoutboxNoRelayActive
+        exp_alerts: []
+  - name: PgoutboxNoRelayActive fires when the supervisor is down
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_fleet_directory_problem{job="pgoutbox", instance="a:7432"}'
+        values: "0x3 stale"
+      - series: 'pgoutbox_active{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1x3 stale"
+      - series: 'pgoutbox_fleet_relay_state{job="pgoutbox", instance="a:7432", relay="orders", state="running"}'
+        values: "1x3 stale"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: PgoutboxNoRelayActive
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: pgoutbox
+              relay: orders
+            exp_annotations:
+              summary: "No instance of relay orders is active"
+              description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
+              runbook_url: docs/runbooks/no-relay-active.md

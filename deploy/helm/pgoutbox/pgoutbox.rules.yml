@@ -3,7 +3,7 @@
 # Relays with the same name and job are told apart by `namespace`, if their series have that label.
 #
 # `runbook_url` is a path in this repository. To link to your own copy:
-#   sed 's|docs/runbooks/|https://wiki.example.com/pgoutbox/|' pgoutbox.rules.yml
+#   sed 's|: docs/|: https://wiki.example.com/pgoutbox/|' pgoutbox.rules.yml
 #
 # PgoutboxPublicationGap and PgoutboxPositionStuck report conditions that the relay itself detects.
 #
@@ -366,7 +366,8 @@ groups:
           description: "No client is reading the slot, so WAL accumulates."
           runbook_url: docs/runbooks/slot-inactive.md
       # The ALERTS term keeps the alert firing until the relay returns. Its `unless` matches only an alert without a namespace, which
-      # would otherwise fire forever if the relay returned with one.
+      # would otherwise fire forever if the relay returned with one. The last `unless` ends the alert for a relay of a directory
+      # once its supervisor no longer lists it, or has stopped it for `pgoutbox drop`.
       - alert: PgoutboxNoRelayActive
         expr: |
           (
@@ -378,6 +379,14 @@ groups:
             unless
             max by (job, relay) (pgoutbox_active)
           ) == 0
+          unless on (namespace, job, relay)
+          (
+            last_over_time(pgoutbox_fleet_relay_state[6h])
+            and on (namespace, job)
+            pgoutbox_fleet_directory_problem
+            unless on (namespace, job, relay)
+            pgoutbox_fleet_relay_state{state!="stopped"}
+          )
         for: 2m
         labels:
           severity: critical
@@ -463,3 +472,57 @@ groups:
           summary: "{{ $labels.relay }}: standbys without a valid copy of the slot: {{ $value }}"
           description: "Promoting such a standby loses the slot. Run pgoutbox check for the cause."
           runbook_url: docs/runbooks/slot-not-synchronized.md
+  # The supervisor of a directory of relays exports these metrics.
+  - name: pgoutbox-fleet
+    rules:
+      - alert: PgoutboxRelayRefused
+        expr: pgoutbox_fleet_relay_state{state="refused"} == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }} is not running, because its file was refused"
+          description: "Nothing is delivered, and an existing slot retains WAL. `pgoutbox config validate` shows the error."
+          runbook_url: docs/many-relays.md#a-relay-is-refused
+      - alert: PgoutboxRelayRefused
+        expr: |
+          pgoutbox_fleet_relay_file_refused == 1
+          unless ignoring (state)
+          pgoutbox_fleet_relay_state{state="refused"} == 1
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: its changed file was refused"
+          description: "The relay keeps its previous configuration, but will not start after a restart of the supervisor. `pgoutbox config validate` shows the error."
+          runbook_url: docs/many-relays.md#a-relay-is-refused
+      - alert: PgoutboxRelayRestarting
+        expr: |
+          increase(pgoutbox_fleet_relay_restarts_total[10m]) >= 3
+          and ignoring (state)
+          pgoutbox_fleet_relay_state{state=~"starting|running|restarting"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }} keeps restarting"
+          description: "It has exited at least three times in ten minutes. The supervisor's log has the cause, and `pgoutbox check` tests the relay."
+          runbook_url: docs/many-relays.md#a-relay-keeps-restarting
+      - alert: PgoutboxRelayRemoved
+        expr: pgoutbox_fleet_relay_state{state="removed"} == 1
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: its file was removed, but the relay was not dropped"
+          description: "Its slot still retains WAL. Put the file back, run `pgoutbox drop`, and remove the file again."
+          runbook_url: docs/many-relays.md#a-relay-was-removed
+      - alert: PgoutboxFleetUnreadable
+        expr: pgoutbox_fleet_directory_problem == 1
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot apply its directory of relays"
+          description: "The directory is unreadable or empty, or `_fleet.yaml` was refused. The relays keep running, but no change is applied."
+          runbook_url: docs/many-relays.md#the-directory-cannot-be-applied

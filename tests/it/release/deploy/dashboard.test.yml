@@ -201,3 +201,12 @@ tests:
           - {labels: '{relay="orders", namespace="shop", job="one", alert="PgoutboxParked"}', value: 2}
           - {labels: '{relay="orders", namespace="staging", job="one", alert="no instance answers"}', value: 5}
           - {labels: '{relay="orders", namespace="shop", job="two", alert="no alert"}', value: 0}
+  - name: a relay of a directory that has never started
+    interval: 1h
+    input_series:
+      - {series: 'pgoutbox_fleet_relay_state{relay="orders", instance="a", state="refused"}', values: "1x1"}
+    promql_expr_test:
+      - {expr: A, eval_time: 1h, exp_samples: [{labels: '{relay="orders"}', value: 7}]}
+      - {expr: B, eval_time: 1h, exp_samples: [{labels: '{relay="orders"}', value: -1}]}
+      - {expr: C, eval_time: 1h, exp_samples: [{labels: '{relay="orders"}', value: -1}]}
+      - {expr: D, eval_time: 1h, exp_samples: [{labels: '{relay="orders", alert="no instance answers"}', value: 5}]}

@@ -19,13 +19,26 @@ pub(super) fn read_yaml(name: &str) -> Value {
     serde_saphyr::from_str(&read_repo_file(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Returns the Prometheus rules by alert name.
-pub(super) fn prometheus_rules() -> BTreeMap<String, Value> {
+/// The group whose alerts come from the supervisor of a directory, and not from a relay.
+const FLEET_GROUP: &str = "pgoutbox-fleet";
+
+/// Returns the rules of the groups whose name `is_wanted`, each with its alert name. The name is
+/// not unique, because one alert of [`FLEET_GROUP`] has a rule for each of two severities.
+fn rules_of_groups(is_wanted: impl Fn(&str) -> bool) -> Vec<(String, Value)> {
     let file = read_yaml(RULES_FILE);
     let groups = file["groups"].as_array().unwrap().iter();
+    let groups = groups.filter(|group| is_wanted(group["name"].as_str().unwrap()));
     let rules = groups.flat_map(|group| group["rules"].as_array().unwrap().clone());
-    let named = rules.map(|rule| (rule["alert"].as_str().unwrap().to_owned(), rule));
-    named.collect()
+    rules.map(|rule| (rule["alert"].as_str().unwrap().to_owned(), rule)).collect()
+}
+
+fn all_rules() -> Vec<(String, Value)> {
+    rules_of_groups(|_| true)
+}
+
+/// Returns the Prometheus counterparts of a relay's built-in rules, by alert name.
+pub(super) fn prometheus_rules() -> BTreeMap<String, Value> {
+    rules_of_groups(|group| group != FLEET_GROUP).into_iter().collect()
 }
 
 #[test]
@@ -37,11 +50,11 @@ fn promtool_accepts_the_rules_and_their_tests_pass() {
     // copied to its own file, with a rule file that has only the rules that the case asserts
     // on.
     let scratch = TempDir::new().unwrap();
-    let all_rules = read_yaml(RULES_FILE);
+    let rules_file = read_yaml(RULES_FILE);
     let tests = read_yaml(RULE_TESTS_FILE);
     let mut arguments = vec!["test".to_owned(), "rules".to_owned()];
     for (index, case) in tests["tests"].as_array().unwrap().iter().enumerate() {
-        let mut rules = all_rules.clone();
+        let mut rules = rules_file.clone();
         let mut test = tests.clone();
         let assertions = case["alert_rule_test"].as_array().unwrap();
         for group in rules["groups"].as_array_mut().unwrap() {
@@ -66,7 +79,7 @@ fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
     // For each alert name, this records whether a test expects it to be silent, and whether one
     // expects it to fire.
     let mut coverage: BTreeMap<String, [bool; 2]> =
-        prometheus_rules().into_keys().map(|name| (name, [false; 2])).collect();
+        all_rules().into_iter().map(|(name, _)| (name, [false; 2])).collect();
     for case in read_yaml(RULE_TESTS_FILE)["tests"].as_array().unwrap() {
         for assertion in case["alert_rule_test"].as_array().unwrap() {
             let name = assertion["alertname"].as_str().unwrap();
@@ -89,7 +102,7 @@ fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
 fn rules_refer_only_to_existing_metrics_and_labels() {
     let families = metric_families();
     let label_reference = Regex::new(r"\$labels\.(\w+)").unwrap();
-    for (name, rule) in prometheus_rules() {
+    for (name, rule) in all_rules() {
         let expression = rule["expr"].as_str().unwrap();
         let problems = promql::find_problems(expression, &families);
         assert!(problems.is_empty(), "{name}: {problems:#?}");
@@ -102,6 +115,21 @@ fn rules_refer_only_to_existing_metrics_and_labels() {
                 assert!(known.contains(&label[1]), "{name}: no label `{}`", &label[1]);
             }
         }
+    }
+}
+
+#[test]
+fn the_rules_for_a_directory_link_to_headings_of_its_page() {
+    let page = read_repo_file("docs/many-relays.md");
+    let headings = page.lines().filter(|line| line.starts_with("##"));
+    let anchor = |line: &str| line.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
+    let urls: Vec<_> = headings.map(|it| format!("docs/many-relays.md#{}", anchor(it))).collect();
+
+    let rules = rules_of_groups(|group| group == FLEET_GROUP);
+    assert!(!rules.is_empty());
+    for (name, rule) in rules {
+        let runbook = &rule["annotations"]["runbook_url"];
+        assert!(urls.iter().any(|url| runbook == url), "{name}: {runbook}");
     }
 }
 
