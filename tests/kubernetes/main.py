@@ -17,6 +17,7 @@ from pathlib import Path
 MODULES = [
     "manual",
     "parent_chart",
+    "fleet",
     "pipelines",
     "previous_release",
     "failed_upgrades",

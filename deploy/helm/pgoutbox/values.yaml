@@ -16,6 +16,21 @@
 #       kafka:
 #         brokers: [kafka.example.com:9092]
 
+# Many relays in the same pods, instead of `config` (docs/many-relays.md). Each entry is a configuration,
+# as text or a map, and its key is the relay's name. Adding or changing one restarts no pod.
+# relays:
+#   acme: {source: {postgres: {url: "postgres://relay@db.example.com/acme", slot: acme}}}
+#   globex: {source: {postgres: {url: "postgres://relay@db.example.com/globex", slot: globex}}}
+# What those relays share. Each of them extends it.
+# base:
+#   source: {postgres: {password: "${file:password}"}}
+#   sinks: {events: {kafka: {brokers: [kafka.example.com:9092]}}}
+# Their `http` section, and the `alerts` that report a relay which is refused, restarting or removed.
+# fleet:
+#   http: {token: "${file:token}"}
+# Names in `relays` that no longer run. Their files remain, for `pgoutbox drop`. See README.md.
+# retired: [globex]
+
 # Secret with credentials and certificates for `config`. Each key is a file in /etc/pgoutbox, and is
 # available as ${file:KEY}.
 filesSecret: ""
@@ -65,6 +80,10 @@ reshard:
   enabled: false
   args: []
   backoffLimit: 1
+  annotations: {}
+# With `relays`, runs `pgoutbox config validate` before each upgrade, ahead of `init`.
+validate:
+  enabled: true
   annotations: {}
 # Secret whose keys are variables only in the hooks and in the administrator's Job, as in
 # `args: [--url, $(ADMIN_URL)]`.

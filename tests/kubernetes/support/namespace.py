@@ -18,8 +18,10 @@ class Pod:
     name: str
     address: str
     url: str
-    # The relay's own state, or "down" if it does not answer.
+    # The relay's own state, "fleet" for a directory of relays, or "down" if it does not answer.
     state: str
+    # The entries of a directory's relays in `/status`, by name.
+    relays: dict
     is_ready: bool
     is_leaving: bool
     restarts: int
@@ -32,11 +34,14 @@ class Pod:
         url = f"http://{address}:{item['spec']['containers'][0]['ports'][0]['containerPort']}"
         is_running = address and "running" in container.get("state", {})
         code, body = http_get(f"{url}/status") if is_running else (0, "")
+        status = json.loads(body) if code == 200 else {"state": "down"}
+        is_fleet = status.get("fleet", False)
         return cls(
             name=item["metadata"]["name"],
             address=address,
             url=url,
-            state=json.loads(body)["state"] if code == 200 else "down",
+            state="fleet" if is_fleet else status["state"],
+            relays={relay["name"]: relay for relay in status["relays"]} if is_fleet else {},
             is_ready=container.get("ready", False),
             is_leaving="deletionTimestamp" in item["metadata"],
             restarts=container.get("restartCount", 0),

@@ -58,8 +58,19 @@ class World:
         server.start()
         return server
 
-    def add_traffic(self, consumer, database="shop"):
-        traffic = Traffic(self.postgres, consumer, database)
+    def add_postgres(self):
+        """Starts a second server. The pods' `ca.pem` then has the CAs of both."""
+        folder = Path(self.exits.enter_context(tempfile.TemporaryDirectory()))
+        postgres = Postgres(Shell(self.log, folder, self.shell.environment))
+        self.exits.callback(postgres.stop, "immediate")
+        postgres.create()
+        with (self.folder / "ca.pem").open("a") as bundle:
+            bundle.write((folder / "ca.pem").read_text())
+        self.set_files()
+        return postgres
+
+    def add_traffic(self, consumer, database="shop", postgres=None):
+        traffic = Traffic(postgres or self.postgres, consumer, database)
         self.exits.callback(traffic.stop)
         return traffic
 

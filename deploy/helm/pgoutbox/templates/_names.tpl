@@ -84,9 +84,12 @@ helm.sh/chart: {{ include "pgoutbox.labelValue" (printf "%s-%s" .Chart.Name .Cha
 {{ index . 1 }}-config-{{ include "pgoutbox.config" (index . 0) | sha256sum | trunc 10 }}
 {{- end }}
 
-{{/* The Secret that the relays and the administrator's Job mount. */}}
+{{/* The Secret that the relays and the administrator's Job mount. That of `relays` has no checksum, so
+     that a changed relay starts no rollout. */}}
 {{- define "pgoutbox.config.relaySecretName" -}}
-{{ include "pgoutbox.config.secretName" (list . (include "pgoutbox.name" .)) }}
+{{- if .Values.relays }}{{ include "pgoutbox.name" . }}-relays
+{{- else }}{{ include "pgoutbox.config.secretName" (list . (include "pgoutbox.name" .)) }}
+{{- end -}}
 {{- end }}
 
 {{/* What distinguishes the objects of one shard; each takes (root, index). With one shard, they add nothing. */}}

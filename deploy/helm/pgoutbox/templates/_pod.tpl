@@ -80,7 +80,7 @@ securityContext:
   capabilities: {drop: [ALL]}
 env:
   # Also applies to commands such as `kubectl exec … -- pgoutbox status`.
-  - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
+  - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/{{ empty $root.Values.relays | ternary "pgoutbox.yaml" "relays" }}}
   # The relay listens on every address of this family, which is the one that the probes use.
   - {name: PGOUTBOX_POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   {{- if gt (int $root.Values.shards) 1 }}
@@ -101,6 +101,10 @@ envFrom: {{- toYaml . | nindent 2 }}
 {{- end }}
 volumeMounts:
   - {name: config, mountPath: /etc/pgoutbox, readOnly: true}
+  {{- if $root.Values.relays }}
+  # These are the same files, so that both `${file:KEY}` and /etc/pgoutbox/KEY work as with `config`.
+  - {name: config, mountPath: /etc/pgoutbox/relays, readOnly: true}
+  {{- end }}
   {{- with $root.Values.extraVolumeMounts }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

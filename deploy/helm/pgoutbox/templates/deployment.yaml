@@ -4,7 +4,7 @@
 {{- $index := index . 1 -}}
 {{- $env := dict -}}
 {{- /* After `helm upgrade --reuse-values`, `stayHalted` can be missing, which means true. */ -}}
-{{- if ne (toString $root.Values.stayHalted) "false" }}{{ $_ := set $env "PGOUTBOX_STAY_HALTED" "true" }}{{ end -}}
+{{- if and (ne (toString $root.Values.stayHalted) "false") (not $root.Values.relays) }}{{ $_ := set $env "PGOUTBOX_STAY_HALTED" "true" }}{{ end -}}
 {{- if gt (int $root.Values.shards) 1 }}{{ $_ := set $env "PGOUTBOX_SHARD" $index }}{{ end -}}
 # `grace_period`, and ten seconds to confirm and close.
 terminationGracePeriodSeconds: {{ include "pgoutbox.grace" $root }}
@@ -19,7 +19,7 @@ topologySpreadConstraints:
 {{ include "pgoutbox.pod" (list $root (include "pgoutbox.config.relaySecretName" $root) (include "pgoutbox.serviceAccount.name" $root)) }}
 containers:
   - name: pgoutbox
-    args: [run]
+    args: [run{{ if $root.Values.relays }}, -c, /etc/pgoutbox/relays, --watch{{ end }}]
     {{- include "pgoutbox.container" (list $root (list $root.Values.existingSecret) $env) | nindent 4 }}
     ports:
       - {name: http, containerPort: {{ add 7432 $index }}}
@@ -43,6 +43,11 @@ containers:
 
 {{- if not .Values.prometheus.rulesOnly }}
 {{- include "pgoutbox.name.claim" . }}
+{{- include "pgoutbox.relays.refuseConflicts" . }}
+{{- $podAnnotations := deepCopy (.Values.podAnnotations | default dict) }}
+{{- if .Values.relays }}
+{{- $_ := set $podAnnotations "pgoutbox/listener-checksum" (include "pgoutbox.relays.listenerChecksum" .) }}
+{{- end }}
 {{- range $index := until (int .Values.shards) }}
 {{- $shard := list $ $index }}
 ---
@@ -65,7 +70,7 @@ spec:
   template:
     metadata:
       labels: {{- merge (include "pgoutbox.shard.selector" $shard | fromYaml) (include "pgoutbox.podLabels" $ | fromYaml) | toYaml | nindent 8 }}
-      {{- with $.Values.podAnnotations }}
+      {{- with $podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec: {{- include "pgoutbox.merged" (list $ (include "pgoutbox.relay" $shard)) | nindent 6 }}

@@ -1,7 +1,8 @@
 {{- /* A hook's Job with its own Secret and ServiceAccount, because those of the relays may not
        exist when it runs. All three have the same phases. It takes a map with `root`, `suffix`,
-       `phases`, `weight`, `annotations`, `container`, `args`, `env` and `backoffLimit`. `annotations`
-       replace the chart's, and an empty `helm.sh/hook` among them makes all three ordinary objects. */}}
+       `phases`, `weight`, `annotations`, `container`, `args`, `env`, `backoffLimit` and, with
+       `relays`, their `files`. `annotations` replace the chart's, and an empty `helm.sh/hook` among
+       them makes all three ordinary objects. */}}
 {{- define "pgoutbox.hook" -}}
 {{- $name := printf "%s-%s" (include "pgoutbox.name" .root) .suffix }}
 {{- $defaults := dict
@@ -21,9 +22,14 @@
 {{ include "pgoutbox.serviceAccount" (list .root $account) }}
   annotations: {{- merge (dict) $prerequisite .root.Values.serviceAccount.annotations | toYaml | nindent 4 }}
 {{- end }}
-{{- $secret := include "pgoutbox.config.secretName" (list .root $name) }}
+{{- $secret := printf "%s-relays" $name }}
 ---
+{{- if .files }}
+{{ include "pgoutbox.relays.secret" (list .root $secret $prerequisite .files) }}
+{{- else }}
+{{- $secret = include "pgoutbox.config.secretName" (list .root $name) }}
 {{ include "pgoutbox.config.secret" (list .root $secret $prerequisite) }}
+{{- end }}
 {{- $_ := set . "configSecret" $secret }}
 {{- $_ := set . "account" $account }}
 ---
@@ -41,7 +47,9 @@ spec: {{- include "pgoutbox.job" . | nindent 2 }}
 {{- $hooks := dict "init" "pre-install,pre-upgrade" "reshard" "pre-upgrade" }}
 {{- range $command, $phases := $hooks }}
 {{- $values := index $.Values $command }}
-{{- if and $values.enabled (not $.Values.prometheus.rulesOnly) }}
+{{- $files := dict }}
+{{- if and $values.enabled $.Values.relays }}{{ $files = include "pgoutbox.relays.initFiles" $ | fromJson }}{{ end }}
+{{- if and $values.enabled (or $files (not $.Values.relays)) (not $.Values.prometheus.rulesOnly) }}
 {{- $isReshard := eq $command "reshard" }}
 {{- $args := $isReshard | ternary (list $command "--to" (int $.Values.shards | toString)) (list $command) }}
 {{- /* Argo CD runs `pre-upgrade` hooks at the first sync too, when there is no relay to reshard. It always
@@ -51,7 +59,18 @@ spec: {{- include "pgoutbox.job" . | nindent 2 }}
 {{- /* After `helm upgrade --reuse-values`, `backoffLimit` can be missing. */}}
 {{- include "pgoutbox.hook" (dict
   "root" $ "suffix" $command "phases" $phases "weight" ($isReshard | ternary -2 0) "annotations" $values.annotations
-  "container" $command "args" (concat $args $values.args) "env" $env
+  "container" $command "args" (concat $args $values.args) "env" $env "files" $files
   "backoffLimit" (dig "backoffLimit" 1 $values)) }}
 {{- end }}
+{{- end }}
+
+{{- /* A change of `relays` starts no rollout that could fail. Without this hook, Helm would install an
+       invalid file, and its relay would stop at the next restart of the pods. After `helm upgrade
+       --reuse-values`, `validate` can be missing, which means enabled. */}}
+{{- $validate := .Values.validate | default dict }}
+{{- if and .Values.relays (dig "enabled" true $validate) (not .Values.prometheus.rulesOnly) }}
+{{- include "pgoutbox.hook" (dict
+  "root" . "suffix" "validate" "phases" "pre-upgrade" "weight" -2 "annotations" $validate.annotations
+  "container" "validate" "args" (list "config" "validate") "env" dict
+  "files" (include "pgoutbox.relays.files" . | fromJson) "backoffLimit" 0) }}
 {{- end }}

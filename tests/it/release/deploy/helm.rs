@@ -7,6 +7,7 @@
 //! | `small` | The example in the chart's README |
 //! | `full` | Many optional values, including hooks and additions to the pods |
 //! | `shards` | Three shards |
+//! | `relays` | A directory of relays instead of `config` |
 //! | `tls` | An HTTP endpoint with TLS |
 //! | `flux` | A chart version with a long suffix, a Secret in the same release, and custom labels and annotations |
 //! | `openshift` | A cluster with OpenShift's API, a hook whose annotations are replaced, and no Service |
@@ -17,6 +18,7 @@
 
 mod automation;
 mod configuration;
+mod relays;
 
 use std::collections::BTreeSet;
 use std::fs;
