@@ -1,9 +1,9 @@
 //! Defines [`Config`], the validated configuration that the rest of the crate uses. Its references
 //! to environment variables and files are resolved, and its defaults are filled in.
 //!
-//! [`Config::load`] reads one YAML file. A mistake in it is a [`ConfigError`], which names the
-//! file, line and column, and suggests a correction for a misspelled key. No error shows a value
-//! that may be a secret.
+//! [`Config::load`] reads one YAML file, and those that it extends. A mistake in it is a
+//! [`ConfigError`], which names the file, line and column, and suggests a correction for a
+//! misspelled key. No error shows a value that may be a secret.
 //!
 //! A parser reads a `Field`, which is one YAML value with its location, or the `Fields` of a map:
 //!
@@ -33,7 +33,11 @@
 //! | `text`, `yaml`, `root` | Decode the file, parse its YAML, and call the parser of each section |
 //! | `field` | The typed accessors with which those parsers read a value |
 //! | `expand` | Expands the references `${env:…}` and `${file:…}` |
-//! | `file` | Holds the file's text for a reload, and parses only what a command needs to reach the relay |
+//! | `file` | Holds the texts of a configuration for a reload, and parses only what a command needs to reach the relay |
+//! | `extends` | Finds the files that a file extends, and merges them |
+//! | `fleet`, `member` | Read a directory of relays, and check the rules for each of them |
+//! | `stream_key`, `memory` | Tell whether two relays read the same events, and how much memory one needs |
+//! | `conninfo` | Splits a PostgreSQL connection string into libpq's keys and values |
 //! | `input` | Detects changes in the referenced files |
 //! | `lint`, `mistakes`, `unbraced` | Find values that are valid but probably not meant, such as `$NAME` without braces |
 //! | `inspect` | Runs an inspection, whose result is an [`Inspection`] |
@@ -54,11 +58,14 @@ mod cassandra;
 mod cloudevents;
 mod command;
 mod condition;
+pub(crate) mod conninfo;
 mod converters;
 mod create;
 mod error;
 mod expand;
+mod extends;
 mod field;
+mod fleet;
 mod http;
 mod http_sink;
 mod show;
@@ -71,6 +78,8 @@ mod file;
 pub mod route_test;
 mod kafka_token;
 mod logical;
+mod member;
+mod memory;
 mod message;
 mod mistakes;
 mod monitor;
@@ -91,6 +100,7 @@ mod scalars;
 mod shard;
 mod sink;
 mod source;
+mod stream_key;
 mod table;
 mod table_pattern;
 mod target;
@@ -139,9 +149,9 @@ pub use converters::{Converter, ConvertersConfig, Decimals, Expansion, TimePreci
 pub use create::{CreateExchanges, CreateTopics};
 pub use error::ConfigError;
 pub(crate) use error::{did_you_mean, most_similar};
-use expand::ParseContext;
 pub(crate) use expand::escape_references;
-pub use file::{ConfigFile, RelayAccess};
+pub use file::{ConfigFile, RelayAccess, SharedFiles};
+pub use fleet::{FleetConfig, FleetDirectory, FleetEntry, LoadedRelay, require_free_stream};
 pub use http::HttpTls;
 pub use http_sink::HttpSinkConfig;
 pub use input::WatchedFile;
@@ -150,6 +160,7 @@ pub use json_schema::json_schema;
 pub use kafka_token::{KafkaTokens, OidcClient, TokenSource};
 pub use lint::{ConfigWarning, is_variable_name};
 pub use logical::{LogicalConfig, LogicalContent, MAX_MESSAGE_PREFIX_BYTES};
+pub use member::{FLEET_FILE, FleetMember};
 pub use message::{JsonConfig, MessageConfig, TimeUnit, TimestampConfig};
 pub use monitor::{MonitorConfig, WalVolume};
 pub use nats::NatsConfig;
@@ -174,6 +185,7 @@ pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
 pub use sink::{KafkaConfig, SinkConfig};
 pub use source::{SizeLimits, SourceConfig};
+pub use stream_key::StreamKey;
 pub use table::{
     ColumnConfig, FormerColumns, MarkConfig, OnOperation, Operation, RetentionConfig, TableConfig,
 };
@@ -229,8 +241,13 @@ pub struct Config<S = SourceConfig> {
     /// The path of the configuration file, for messages. It is `None` if the configuration was
     /// built in memory.
     pub file: Option<PathBuf>,
-    /// The text that was parsed, which may contain passwords.
+    /// The text of that file, which may contain passwords.
     pub text: Secret,
+    /// The other files that the settings were merged from.
+    pub shared_files: SharedFiles,
+    /// The relay's place in a fleet. If it has one, the `http_` settings describe the supervisor's
+    /// endpoint.
+    pub member: Option<FleetMember>,
     /// The shard index from the option `--shard`, which also limits a command to that shard.
     pub shard_flag: Option<u32>,
     /// The relay reloads when one of these files changes. They are the files that `${file:…}`
@@ -259,6 +276,17 @@ impl<S> Config<S> {
         if self.http_tls.is_some() { "https" } else { "http" }
     }
 
+    /// Returns the path that precedes each of the relay's HTTP routes. It is empty outside a fleet.
+    pub fn http_path(&self) -> String {
+        self.member.as_ref().map_or_default(FleetMember::http_path)
+    }
+
+    /// Returns the paths of the configuration's files, which [`Location::file`] indexes. The first
+    /// is empty if the configuration was built in memory.
+    pub fn file_paths(&self) -> Vec<PathBuf> {
+        self.shared_files.paths_after(self.file.clone().unwrap_or_default())
+    }
+
     /// Returns a copy with `source` in place of the current source, whose type may differ.
     pub fn with_source<T>(&self, source: T) -> Config<T> {
         Config {
@@ -282,6 +310,8 @@ impl<S> Config<S> {
             alerts: self.alerts.clone(),
             file: self.file.clone(),
             text: self.text.clone(),
+            shared_files: self.shared_files.clone(),
+            member: self.member.clone(),
             shard_flag: self.shard_flag,
             watched_files: self.watched_files.clone(),
             redacted_yaml: self.redacted_yaml.clone(),
@@ -338,24 +368,28 @@ impl Config {
         ConfigFile::read(path)?.parse(shard_flag)
     }
 
-    /// Parses `text`, which was read from `file`. A relative path in `${file:…}` is resolved
-    /// against that file's directory, and `env` looks up the variables in `${env:…}`.
+    /// Parses `text`, which was read from `file`. A relative path in `extends` or `${file:…}` is
+    /// resolved against that file's directory, and `env` looks up the variables in `${env:…}`.
     pub fn parse(
         text: &str,
         file: Option<PathBuf>,
         env: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
-        let mut config = Self::parse_with(text, file, env, &text::read)?;
+        Self::parse_with(text, file, env, &text::read).map(Self::watching_certificates)
+    }
+
+    /// Adds the certificates that the sinks read only once to the watched files.
+    fn watching_certificates(mut self) -> Self {
         let certificate_files: Vec<PathBuf> =
-            config.sinks.iter().flat_map(|(_, sink)| sink.files_to_watch()).collect();
+            self.sinks.iter().flat_map(|(_, sink)| sink.files_to_watch()).collect();
         for path in certificate_files {
             // An unreadable file is not an error here, because the sink reports it when it
             // connects.
             if let Ok(content) = std::fs::read(&path) {
-                config.watched_files.push(WatchedFile::new(path, &content));
+                self.watched_files.push(WatchedFile::new(path, &content));
             }
         }
-        Ok(config)
+        self
     }
 
     /// Parses `text` like [`Config::parse`], but reads referenced files through `read`, and does
@@ -366,28 +400,33 @@ impl Config {
         env: &dyn Fn(&str) -> Option<String>,
         read: &dyn Fn(&Path) -> io::Result<String>,
     ) -> Result<Self, ConfigError> {
-        let base_dir = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
-        let context = ParseContext::new(env, read, base_dir);
-        let config = yaml::parse(text, &context).and_then(|root| root::parse_config(&root));
-        // The parser collects likely mistakes, such as `$NAME` without braces. If it fails on such
-        // a value, the error suggests the correction. If it succeeds, they become warnings.
-        let config = config
-            .map_err(|error| context.mistakes.append_correction(error).in_file(file.as_deref()))?;
-        let likely_mistakes = context.mistakes.take_warnings();
-        let watched_files = context.watched_files.take();
-        Ok(Self { file, text: Secret::new(text), likely_mistakes, watched_files, ..config })
+        let mut texts = ConfigFile::from_text(file.clone().unwrap_or_default(), text.to_owned());
+        texts.read_bases(read)?;
+        Ok(Self { file, ..texts.parse_with(env, read)? })
     }
 }
 
-/// A line and a column in the configuration file, counted from 1. Both are 0 for a value that is
-/// not in the file.
+/// A line and a column in a configuration file, counted from 1. Both are 0 for a value that is not
+/// in any file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
+    /// The file's index in [`Config::file_paths`], which is 0 for the relay's own file.
+    pub file: usize,
     pub line: u32,
     pub column: u32,
 }
 
 impl Location {
+    /// Returns a location in the relay's own file, or in the only file that is being read.
+    pub const fn new(line: u32, column: u32) -> Self {
+        Self { file: 0, line, column }
+    }
+
+    /// Whether this is not in one of the [`SharedFiles`].
+    pub const fn is_in_own_file(self) -> bool {
+        self.file == 0
+    }
+
     /// Converts a location within an excerpt of a file, such as the JSON in a script that `import`
     /// reads, to a location in that file. The excerpt begins on the file's line `line`.
     fn shifted_to_line(self, line: u32) -> Self {
@@ -447,10 +486,8 @@ impl std::fmt::Debug for Secret {
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {
-    text::read(path).map_err(|error| {
-        ConfigError::invalid(Location::default(), format!("cannot be read: {error}"))
-            .in_file(Some(path))
-    })
+    text::read(path)
+        .map_err(|error| ConfigError::about_file(path, format!("cannot be read: {error}")))
 }
 
 /// Returns a lookup of the process's environment variables, in which `--shard` overrides

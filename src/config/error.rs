@@ -42,6 +42,11 @@ impl ConfigError {
         Self { file: None, location, message: message.into() }
     }
 
+    /// Returns an error that is about a whole file or directory.
+    pub(super) fn about_file(path: &Path, message: impl Into<String>) -> Self {
+        Self::invalid(Location::default(), message).in_file(Some(path))
+    }
+
     /// Returns the error for an unknown `name`, where `kind` says what it should name, such as
     /// "key" or "sink".
     ///
@@ -82,18 +87,29 @@ impl ConfigError {
         Self { location: self.location.shifted_to_line(line), ..self }
     }
 
-    /// Sets the file that the message names.
+    /// Sets the file that the message names, unless the mistake is in a file that this one only
+    /// inherits from.
     #[must_use]
     pub(crate) fn in_file(mut self, file: Option<&Path>) -> Self {
-        self.file = file.map(Path::to_owned);
+        if self.location.is_in_own_file() {
+            self.file = file.map(Path::to_owned);
+        }
         self
+    }
+
+    /// Names the one of `paths` that has the mistake. They are a configuration's
+    /// [`file_paths`](super::Config::file_paths).
+    #[must_use]
+    pub(crate) fn in_files(self, paths: &[PathBuf]) -> Self {
+        let file = paths.get(self.location.file).filter(|path| !path.as_os_str().is_empty());
+        Self { file: file.cloned(), ..self }
     }
 }
 
 /// Writes `file:line:column: message`, without the parts of the location that are unknown.
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Location { line, column } = self.location;
+        let Location { line, column, .. } = self.location;
         if let Some(file) = &self.file {
             write!(f, "{}:", file.display())?;
         }

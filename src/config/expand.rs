@@ -22,14 +22,16 @@ use super::{ConfigError, TemplatePart, WatchedFile, unbraced};
 /// The maximum size of the text that variables and files may add to one configuration.
 const MAX_EXPANDED_BYTES: usize = 64 * MIB;
 
-/// The state that all fields share while one file is parsed. It supplies the values of references,
-/// and collects what the parsers find along the way.
+/// The state that all fields share while one configuration is parsed. It supplies the values of
+/// references, and collects what the parsers find along the way.
 pub(super) struct ParseContext<'a> {
     /// Looks up an environment variable.
     pub(super) env: &'a dyn Fn(&str) -> Option<String>,
     pub(super) read_file: &'a dyn Fn(&Path) -> io::Result<String>,
-    /// The directory against which relative paths are resolved.
+    /// The directory against which the relative paths in the relay's own file are resolved.
     pub(super) base_dir: PathBuf,
+    /// The same for each of the [`SharedFiles`](super::SharedFiles), in their order.
+    pub(super) shared_dirs: Vec<PathBuf>,
     /// The files that have been read so far, which the relay watches for changes.
     pub(super) watched_files: RefCell<Vec<WatchedFile>>,
     /// The keys, defaults and secrets that the parsers have recorded for `config show`.
@@ -53,6 +55,7 @@ impl<'a> ParseContext<'a> {
             env,
             read_file: read,
             base_dir: base,
+            shared_dirs: Vec::new(),
             watched_files: RefCell::default(),
             annotations: Annotations::default(),
             mistakes: LikelyMistakes::default(),
@@ -191,7 +194,7 @@ impl<'a> ParseContext<'a> {
                 push_literal(&mut parts, &self.enforce_size_limit(value).map_err(error_at_dollar)?);
             } else if let Some(path) = inner.strip_prefix("file:") {
                 let content = self
-                    .read_and_watch_file(path)
+                    .read_and_watch_file(field.directory().join(path), path)
                     .or_else(|reason| field.fail_or_substitute(reason));
                 push_literal(
                     &mut parts,
@@ -246,13 +249,12 @@ impl<'a> ParseContext<'a> {
         }
     }
 
-    /// Reads the file at `path`, adds it to the watched files, and returns its text without
-    /// trailing whitespace, which editors add unnoticed.
-    pub(super) fn read_and_watch_file(&self, path: &str) -> Result<String, String> {
+    /// Reads `file`, adds it to the watched files, and returns its text without trailing
+    /// whitespace, which editors add unnoticed. Errors name it by `path`, as the user wrote it.
+    pub(super) fn read_and_watch_file(&self, file: PathBuf, path: &str) -> Result<String, String> {
         if path.is_empty() {
             return Err("`${file:…}` needs a path".to_owned());
         }
-        let file = self.base_dir.join(path);
         let text = (self.read_file)(&file)
             .map_err(|error| format!("file `{path}` cannot be read: {error}"))?;
         self.watched_files.borrow_mut().push(WatchedFile::new(file, text.as_bytes()));

@@ -5,6 +5,7 @@
 //! value's path and location. The accessors also record the keys, defaults and secrets that `config
 //! show` needs.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::expand::ParseContext;
@@ -56,7 +57,7 @@ pub(super) enum Yaml<'a> {
 impl<'a> Field<'a> {
     /// Returns the root of an empty file, in which every setting has its default.
     pub(super) fn empty(context: &'a ParseContext<'a>) -> Self {
-        let location = Location { line: 1, column: 1 };
+        let location = Location::new(1, 1);
         let path = String::new();
         let yaml = Yaml::Blank;
         Self { path, key_location: location, location, yaml, context }
@@ -89,6 +90,17 @@ impl<'a> Field<'a> {
     /// Returns the entries of a map whose keys are user-defined names, in file order.
     pub(super) fn map_entries(&self) -> Result<Vec<(&str, &Field<'a>)>, ConfigError> {
         Ok(self.entries()?.iter().map(|(name, value)| (name.as_str(), value)).collect())
+    }
+
+    /// Returns the value of `key`, or `None` if this is not a map with that key.
+    pub(super) fn entry(&self, key: &str) -> Option<&Field<'a>> {
+        self.entries().ok()?.iter().find(|(known, _)| known == key).map(|(_, value)| value)
+    }
+
+    pub(super) fn remove_entry(&mut self, key: &str) {
+        if let Yaml::Map(entries) = &mut self.yaml {
+            entries.retain(|(known, _)| known != key);
+        }
     }
 
     fn entries(&self) -> Result<&[(String, Field<'a>)], ConfigError> {
@@ -146,6 +158,19 @@ impl<'a> Field<'a> {
 
     pub(super) fn non_empty_text(&self) -> Result<String, ConfigError> {
         self.valid_text("must not be empty", |text| !text.is_empty())
+    }
+
+    /// Returns the directory of the file that has this value.
+    pub(super) fn directory(&self) -> &Path {
+        let shared_index = self.location.file.checked_sub(1);
+        let shared = shared_index.and_then(|index| self.context.shared_dirs.get(index));
+        shared.unwrap_or(&self.context.base_dir)
+    }
+
+    /// Resolves `path`, which is this value's expanded text, against [`Field::directory`].
+    pub(super) fn resolve_path(&self, path: &str) -> PathBuf {
+        self.context.annotations.record_file_path(self);
+        self.directory().join(path)
     }
 
     pub(super) fn secret(&self) -> Result<Secret, ConfigError> {

@@ -3,11 +3,10 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::expand::ParseContext;
 use super::field::{Field, Yaml};
-use super::{Config, ConfigError, Location, text, yaml};
+use super::{Config, ConfigError, ConfigFile, Location, text};
 
 /// The text that replaces an unavailable variable or file.
 const UNRESOLVED_SUBSTITUTE: &str = "unset";
@@ -22,6 +21,8 @@ pub struct Inspection {
     pub unresolved: Vec<Unresolved>,
     /// The location of each key outside lists, by its dotted path, such as `source.postgres.url`.
     pub locations: HashMap<String, Location>,
+    /// The paths of the inspected files, which [`Location::file`] indexes.
+    pub file_paths: Vec<PathBuf>,
 }
 
 /// A value that refers to an unavailable variable or file.
@@ -41,21 +42,30 @@ pub(super) struct InspectionLog {
 }
 
 impl Inspection {
-    /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file
-    /// cannot be read.
+    /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file,
+    /// or one that it inherits from, cannot be read.
     pub fn load(file: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        Ok(Self::from_text(&super::read_file(file)?, file, &super::environment(shard_flag)))
+        Ok(ConfigFile::read(file)?.inspect(shard_flag))
     }
 
     /// Inspects `text`, which is the content of `file`. `env` looks up environment variables.
     pub fn from_text(text: &str, file: &Path, env: &dyn Fn(&str) -> Option<String>) -> Self {
-        let mut context =
-            ParseContext::new(env, &text::read, file.parent().unwrap_or(file).to_owned());
+        let mut texts = ConfigFile::from_text(file.to_owned(), text.to_owned());
+        match texts.read_bases(&text::read) {
+            Ok(()) => Self::of(&texts, env),
+            Err(error) => {
+                Self { errors: vec![error], file_paths: texts.paths(), ..Self::default() }
+            }
+        }
+    }
+
+    pub(super) fn of(file: &ConfigFile, env: &dyn Fn(&str) -> Option<String>) -> Self {
+        let mut context = file.context(env, &text::read);
         context.inspection_log = Some(InspectionLog::default());
         let mut locations = HashMap::new();
-        let parsed = yaml::parse(text, &context).and_then(|root| {
+        let parsed = file.settings(&context).and_then(|root| {
             collect_key_locations(&root, &mut locations);
-            root.read_or_record_error(super::root::parse_config)
+            root.read_or_record_error(|root| file.parse_settings(root))
         });
 
         let (mut errors, unresolved) = match &context.inspection_log {
@@ -76,19 +86,12 @@ impl Inspection {
         errors.dedup_by(|a, b| a.location == b.location && a.message == b.message);
         // The correction of a likely mistake is appended to any error at the same value. The other
         // mistakes become warnings.
-        let errors =
-            errors.into_iter().map(|error| context.mistakes.append_correction(error)).collect();
+        let file_paths = file.paths();
+        let complete = |error| context.mistakes.append_correction(error).in_files(&file_paths);
+        let errors = errors.into_iter().map(complete).collect();
         let likely_mistakes = context.mistakes.take_warnings();
-        Self {
-            config: config.map(|config| Config {
-                file: Some(file.to_owned()),
-                likely_mistakes,
-                ..config
-            }),
-            errors,
-            unresolved,
-            locations,
-        }
+        let config = config.map(|config| Config { likely_mistakes, ..config });
+        Self { config, errors, unresolved, locations, file_paths }
     }
 }
 

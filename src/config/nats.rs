@@ -204,7 +204,7 @@ fn parse_credentials_file(field: &Field<'_>) -> Result<NatsLogin, ConfigError> {
     let path = field.valid_text("must be the file's path, not its content", |text| {
         !text.is_empty() && !text.contains('\n')
     })?;
-    Ok(NatsLogin::CredentialsFile(field.context.base_dir.join(path)))
+    Ok(NatsLogin::CredentialsFile(field.resolve_path(&path)))
 }
 
 fn parse_create_stream(field: &Field<'_>) -> Result<CreateStream, ConfigError> {

@@ -373,7 +373,7 @@ fn compile_local_schema<S>(
         let path = field.non_empty_text()?;
         let text = field
             .context
-            .read_and_watch_file(&path)
+            .read_and_watch_file(field.resolve_path(&path), &path)
             .map_err(|reason| ConfigError::invalid(field.location, reason))?;
         texts.add(&path, &text).map_err(unusable)?;
     }

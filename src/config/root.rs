@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::field::Field;
 use super::{
-    Config, ConfigError, OnHalt, OnUnmatched, Secret, SinkConfig, SourceConfig, alerts, http,
-    is_plain_name, monitor, parking, route, show, sink, source,
+    Config, ConfigError, OnHalt, OnUnmatched, Secret, SharedFiles, SinkConfig, SourceConfig,
+    alerts, http, is_plain_name, monitor, parking, route, show, sink, source,
 };
 use crate::primitives::failure::Failure;
 
@@ -14,13 +14,16 @@ use crate::primitives::failure::Failure;
 /// `pgoutbox:<name>` to 63 bytes, of which the prefix takes 9.
 const MAX_NAME_BYTES: usize = 54;
 
-/// Parses the whole file. The caller fills in the result's fields `file`, `text`, `shard_flag`,
-/// `watched_files` and `likely_mistakes`.
+/// Parses the merged settings of all files. The caller fills in the result's fields that describe
+/// those files, `watched_files` and `likely_mistakes`.
 pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
+    // Merging has removed `extends`. It is listed so that a misspelling gets its suggestion.
     let fields = root.map_with_keys(&[
+        "extends",
         "name",
         "source",
         "sinks",
+        "headers",
         "routes",
         "on_unmatched",
         "parking",
@@ -75,6 +78,8 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         alerts: fields.read_or("alerts", "{}", alerts::parse_alerts)?,
         file: None,
         text: Secret::new(""),
+        shared_files: SharedFiles::default(),
+        member: None,
         shard_flag: None,
         watched_files: Vec::new(),
         redacted_yaml: String::new(),

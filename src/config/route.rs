@@ -5,8 +5,10 @@
 //! location*, which is `Location::default()`. For a message's headers and content, having no
 //! location also marks a template as optional: the table may lack the columns that it uses.
 
+mod headers;
 mod omit;
 
+use self::headers::{HeaderSetting, parse_headers, parse_shared_headers};
 use self::omit::{OmittedMember, parse_omit};
 use super::addressing::DefaultName;
 use super::amazon;
@@ -24,34 +26,34 @@ use super::{
 };
 use crate::schema::{RecordPart, Subjects};
 
-/// The maximum number of headers in a route. Headers are indexed by a `u8`, which must also cover
-/// the default headers and the CloudEvents attributes.
-const MAX_HEADERS: usize = 200;
-
 /// The router indexes routes by a `u16`, and reserves `u16::MAX` for dead letters.
 const MAX_ROUTES: usize = 65_535;
 
-/// The defaults of a route that depend on the source database.
-pub(super) struct RouteDefaults {
+/// The defaults of a route, most of which depend on the source database.
+pub(super) struct RouteDefaults<'a> {
     /// The template of the topic or exchange.
     destination: &'static str,
     /// The name and the template of each default header.
     headers: [(&'static str, &'static str); 2],
     /// The column that holds additional headers, if there is one by default.
     headers_from: Option<&'static str>,
+    /// The top-level `headers`.
+    shared_headers: &'a [HeaderSetting],
 }
 
 /// The defaults for PostgreSQL, which follow Debezium's outbox `EventRouter`.
-pub(super) const POSTGRES_DEFAULTS: RouteDefaults = RouteDefaults {
+pub(super) const POSTGRES_DEFAULTS: RouteDefaults<'static> = RouteDefaults {
     destination: "outbox.event.${aggregate_type}",
     headers: [("id", "${id}"), ("eventType", "${event_type}")],
     headers_from: None,
+    shared_headers: &[],
 };
 
-pub(super) const CASSANDRA_DEFAULTS: RouteDefaults = RouteDefaults {
+pub(super) const CASSANDRA_DEFAULTS: RouteDefaults<'static> = RouteDefaults {
     destination: "${aggregate_type}",
     headers: [("id", "${id}"), ("payload_version", "${payload_version}")],
     headers_from: Some("headers"),
+    shared_headers: &[],
 };
 
 /// The YAML keys of a route, other than `match`, `drop`, `sink`, [`DESTINATION_KEYS`] and
@@ -229,14 +231,14 @@ impl RouteConfig {
     }
 }
 
-/// Parses `routes` from the top level of the file. With a single sink, the key is optional, and
-/// defaults to one route that has only default settings, provided that the sink has a default
-/// destination.
+/// Parses `routes` and `headers` from the top level of the file. With a single sink, `routes` is
+/// optional, and defaults to one route that has only default settings, provided that the sink has a
+/// default destination.
 pub(super) fn parse_routes(
     root: &Fields<'_>,
     sinks: &[DeclaredSink],
     tables: &[&TableConfig],
-    defaults: &RouteDefaults,
+    defaults: &RouteDefaults<'_>,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     // `routes` is required if the only sink has no default destination. `rules.word` is the sink's
     // term for a destination, such as `queue`.
@@ -252,6 +254,8 @@ pub(super) fn parse_routes(
         return Err(ConfigError::invalid(root.field.location, message));
     }
 
+    let shared_headers = root.read("headers", parse_shared_headers)?.unwrap_or_default();
+    let defaults = &RouteDefaults { shared_headers: &shared_headers, ..*defaults };
     let parse_list = |field: &Field<'_>| parse_route_list(field, sinks, tables, defaults);
     match sinks {
         [_] => root.read_or("routes", "[{}]", parse_list),
@@ -271,7 +275,7 @@ fn parse_route_list(
     field: &Field<'_>,
     sinks: &[DeclaredSink],
     tables: &[&TableConfig],
-    defaults: &RouteDefaults,
+    defaults: &RouteDefaults<'_>,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     let mut routes: Vec<RouteConfig> = Vec::new();
     let mut catch_all_location = None;
@@ -301,7 +305,7 @@ fn parse_route(
     item: &Field<'_>,
     sinks: &[DeclaredSink],
     tables: &[&TableConfig],
-    defaults: &RouteDefaults,
+    defaults: &RouteDefaults<'_>,
 ) -> Result<RouteConfig, ConfigError> {
     let fields = item.map_with_keys(
         &[&["match", "drop", "sink"][..], &DESTINATION_KEYS, &KEYS, &message::KEYS].concat(),
@@ -420,37 +424,4 @@ fn find_sink_index(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, C
     let names = || sinks.iter().map(|(name, _)| name.as_str());
     let unknown = || ConfigError::unknown(field.location, "sink", &name, names());
     names().position(|known| known == name).ok_or_else(unknown)
-}
-
-/// Parses `headers` into names and templates. The default headers come first, even if the file
-/// overrides their templates. Setting one to `null` removes it.
-fn parse_headers(
-    field: &Field<'_>,
-    sink: &SinkConfig,
-    defaults: &RouteDefaults,
-) -> Result<Vec<(String, TemplateText)>, ConfigError> {
-    let entries = field.map_entries()?;
-    let fields = field.map_with_any_keys()?;
-    if entries.len() > MAX_HEADERS {
-        return Err(field.invalid(&format!("can have at most {MAX_HEADERS} headers")));
-    }
-    let mut headers = Vec::new();
-    for (name, template) in defaults.headers {
-        if let Some(header) = fields.get(name)
-            && header.is_null()?
-        {
-            continue;
-        }
-        headers.push((name.to_owned(), fields.read_or(name, template, Field::template)?));
-    }
-    for (name, header) in entries {
-        if !sink.allows_header(name) {
-            return Err(header
-                .invalid("has a name that is invalid, or reserved for the sink's own settings"));
-        }
-        if defaults.headers.iter().all(|(default, _)| *default != name) {
-            headers.push((name.to_owned(), header.template()?));
-        }
-    }
-    Ok(headers)
 }

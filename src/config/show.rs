@@ -6,7 +6,7 @@
 //! secret.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use ring::digest::{SHA256, digest};
 use serde::ser::{Serialize, Serializer};
@@ -34,6 +34,8 @@ pub(super) struct Annotations {
     secrets: RefCell<HashMap<String, String>>,
     /// The canonical spelling of a boolean that was written differently, such as `true` for `YES`.
     spellings: RefCell<HashMap<String, String>>,
+    /// The fields whose value is the path of a file.
+    file_paths: RefCell<HashSet<String>>,
 }
 
 impl Annotations {
@@ -63,6 +65,10 @@ impl Annotations {
 
     pub(super) fn record_canonical_spelling(&self, field: &Field<'_>, word: &str) {
         self.spellings.borrow_mut().insert(field.path.clone(), word.to_owned());
+    }
+
+    pub(super) fn record_file_path(&self, field: &Field<'_>) {
+        self.file_paths.borrow_mut().insert(field.path.clone());
     }
 
     /// Records that `field` is a secret, which is printed as `visible_prefix` followed by
@@ -103,7 +109,9 @@ impl Serialize for RedactedField<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { field, omitted_paths } = *self;
         match &field.yaml {
-            Yaml::Scalar { text, .. } => serialize_scalar(&display_text(field, text), serializer),
+            Yaml::Scalar { text, .. } => {
+                serialize_scalar(&rebase_paths(field, display_text(field, text)), serializer)
+            }
             Yaml::List(items) => {
                 let items = items.iter().map(|field| RedactedField { field, omitted_paths });
                 serializer.collect_seq(items)
@@ -166,6 +174,26 @@ fn display_text(field: &Field<'_>, written: &str) -> String {
         Some(redacted) => redacted.clone(),
         None => redact_password(&field.context.expand_for_display(written)),
     }
+}
+
+/// Rewrites the relative paths in `text`, which shows `field`, if that comes from a base in another
+/// directory. They then name the same files when the output replaces the relay's own file.
+fn rebase_paths(field: &Field<'_>, text: String) -> String {
+    let directory = field.directory();
+    let prefix = directory.strip_prefix(&field.context.base_dir).unwrap_or(directory);
+    let prefix = prefix.strip_prefix(".").unwrap_or(prefix);
+    if prefix.as_os_str().is_empty() {
+        return text;
+    }
+    // Joining leaves an absolute path as it is.
+    let rebase = |path: &str| prefix.join(path).to_string_lossy().into_owned();
+    let is_path = field.context.annotations.file_paths.borrow().contains(&field.path);
+    if is_path && !text.starts_with("${") {
+        return rebase(&text);
+    }
+    let mut pieces = text.split("${file:");
+    let start = pieces.next().unwrap_or_default().to_owned();
+    pieces.fold(start, |shown, rest| format!("{shown}${{file:{}", rebase(rest)))
 }
 
 /// Whether `text` is exactly one `${env:NAME}` or `${file:PATH}`, without a `:-default`, which

@@ -193,7 +193,7 @@ fn routes_refer_to_sinks_and_keep_their_templates() {
     let TargetConfig::Topic { topic, .. } = &second.target else { panic!("a topic") };
     assert_eq!(topic.parts, [literal("shop."), placeholder("event_type")]);
     // This is where the topic's value begins in `FULL_CONFIG`, whose first line is empty.
-    assert_eq!(topic.location, Location { line: 28, column: 12 });
+    assert_eq!(topic.location, Location::new(28, 12));
     // The configured headers follow the two default ones, `id` and `eventType`. In a template, `$$`
     // is a literal `$`.
     let (name, source) = &second.headers[2];
@@ -309,6 +309,12 @@ fn common_mistakes_are_reported_with_their_location_and_a_correction() {
     tests/wrong/debezium_option.yaml:5:5: unknown key `publication.name`, did you mean `publication`?
     tests/wrong/drop_with_topic.yaml:11:5: `topic` cannot be combined with `drop: true`
     tests/wrong/duration_without_unit.yaml:5:15: `grace_period` must be a duration, as in `30s`, `250ms` or `5m`
+    tests/wrong/extends_itself.yaml:1:10: `extends` names `extends_itself.yaml`, which forms a cycle: a file cannot extend itself
+    tests/wrong/extends_list.yaml:1:10: `extends` must be the path of one file, which may extend another
+    tests/wrong/extends_missing.yaml:1:10: `extends` names `_base.yaml`, which cannot be read: No such file or directory (os error 2)
+    tests/wrong/extends_misspelled.yaml:1:1: unknown key `extend`, did you mean `extends`?
+    tests/wrong/extends_variable.yaml:1:10: `extends` must be a path without `${…}`
+    tests/wrong/headers_as_list.yaml:4:10: `headers` must be a map, not a list
     tests/wrong/indentation.yaml:3:3: unknown key `url`, expected one of: `postgres`, `cassandra`
     tests/wrong/look_ahead.yaml:9:33: `routes[0].match.event_type.regex` uses lookahead or lookbehind, which is not supported: match the events to exclude in an earlier route
     tests/wrong/mark_with_policy.yaml:6:63: `source.postgres.tables[0].on_update` must be `ignore` when `mark` is set, because the relay updates the status column

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use super::ConfigError;
 use super::field::{Field, Fields};
 
-/// The PEM files of a TLS client. Relative paths are resolved against the configuration file's
-/// directory.
+/// The PEM files of a TLS client. Relative paths are resolved against the directory of the file
+/// that has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The only CAs to trust. With `None`, the system's CAs are trusted.
@@ -27,10 +27,7 @@ pub(super) fn parse_tls(field: &Field<'_>) -> Result<TlsFiles, ConfigError> {
 
 /// Reads the three file settings from a map whose keys the caller has already checked.
 pub(super) fn tls_files(fields: &Fields<'_>) -> Result<TlsFiles, ConfigError> {
-    let path = |field: &Field<'_>| {
-        let config_directory = &field.context.base_dir;
-        Ok(config_directory.join(field.non_empty_text()?))
-    };
+    let path = |field: &Field<'_>| Ok(field.resolve_path(&field.non_empty_text()?));
     let ca_file = fields.read("ca_file", path)?;
     let identity = match (fields.read("cert_file", path)?, fields.read("key_file", path)?) {
         (Some(certificate), Some(key)) => Some((certificate, key)),

@@ -29,9 +29,22 @@ pub(super) fn parse<'a>(
     text: &'a str,
     context: &'a ParseContext<'a>,
 ) -> Result<Field<'a>, ConfigError> {
+    parse_file(text, /* file */ 0, context)
+}
+
+/// Parses like [`parse`], but gives each location and error the [`Location::file`] `file`.
+pub(super) fn parse_file<'a>(
+    text: &'a str,
+    file: usize,
+    context: &'a ParseContext<'a>,
+) -> Result<Field<'a>, ConfigError> {
     let is_foreign = false;
-    let root = Builder::new(text, context, is_foreign).documents()?.pop();
-    Ok(root.unwrap_or_else(|| Field::empty(context)))
+    let builder = Builder { file, ..Builder::new(text, context, is_foreign) };
+    let mut roots = builder.documents().map_err(|mut error| {
+        error.location.file = file;
+        error
+    })?;
+    Ok(roots.pop().unwrap_or_else(|| Field::empty(context)))
 }
 
 /// Reads another program's file, which may have several documents, tags and repeated keys.
@@ -46,6 +59,8 @@ pub(super) fn parse_foreign<'a>(
 /// Builds the tree from the parser's events, and limits its size.
 struct Builder<'a> {
     text: &'a str,
+    /// The [`Location::file`] of the text.
+    file: usize,
     context: &'a ParseContext<'a>,
     parser: Parser<'a, StrInput<'a>>,
     /// The anchored values so far, by the parser's anchor ID.
@@ -61,7 +76,12 @@ impl<'a> Builder<'a> {
     fn new(text: &'a str, context: &'a ParseContext<'a>, is_foreign: bool) -> Self {
         let options = granit_parser::options! { emit_comments: false };
         let parser = Parser::new_from_str_with_options(text, options);
-        Self { text, context, parser, anchors: HashMap::new(), total: Size::default(), is_foreign }
+        let anchors = HashMap::new();
+        Self { text, file: 0, context, parser, anchors, total: Size::default(), is_foreign }
+    }
+
+    fn start_of(&self, span: &Span) -> Location {
+        Location { file: self.file, ..location(&span.start) }
     }
 
     /// Reads the whole text, and returns the root field of each document.
@@ -141,7 +161,7 @@ impl<'a> Builder<'a> {
             _ => return Err(error_at(span, "a value is missing here")),
         };
 
-        let location = location(&span.start);
+        let location = self.start_of(span);
         let field = Field {
             path,
             key_location: key.unwrap_or(location),
@@ -178,7 +198,7 @@ impl<'a> Builder<'a> {
             let (event, span) = self.next_event()?;
             let (key, location) = match event {
                 Event::MappingEnd { .. } => return Ok(entries),
-                Event::Scalar { value: key, .. } => (key.into_owned(), location(&span.start)),
+                Event::Scalar { value: key, .. } => (key.into_owned(), self.start_of(&span)),
                 _ => return Err(error_at(&span, "a key must be a plain name")),
             };
             if let Some(line) = line_by_key.insert(key.clone(), location.line)
@@ -201,8 +221,9 @@ impl<'a> Builder<'a> {
         let unquoted = source.strip_prefix(['"', '\'']);
         let quote_width: u32 = if unquoted.is_some() { 1 } else { 0 };
         let is_verbatim = unquoted.unwrap_or(source).starts_with(text) && !text.contains('\n');
-        let Location { line, column } = location(&span.start);
-        is_verbatim.then_some(Location { line, column: column.saturating_add(quote_width) })
+        let start = self.start_of(span);
+        is_verbatim
+            .then_some(Location { column: start.column.saturating_add(quote_width), ..start })
     }
 
     /// Converts the parser's error, and adds hints for two common causes.
@@ -280,6 +301,7 @@ fn error_at(span: &Span, message: impl Into<String>) -> ConfigError {
 /// columns from 0.
 fn location(marker: &Marker) -> Location {
     Location {
+        file: 0,
         line: u32::try_from(marker.line()).unwrap_or(u32::MAX),
         column: u32::try_from(marker.col()).map_or(u32::MAX, |column| column.saturating_add(1)),
     }

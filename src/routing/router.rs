@@ -101,8 +101,8 @@ pub struct Undeliverable {
 pub struct Router {
     routes: Vec<RouteConfig>,
     source: SourceConfig,
-    /// The path of the configuration file, for error messages.
-    config_file: Option<PathBuf>,
+    /// The paths of the configuration's files, for error messages.
+    config_files: Vec<PathBuf>,
     on_unmatched: OnUnmatched,
     /// The policy for undeliverable events that have no route.
     unmatched_policy: RejectionPolicy,
@@ -116,7 +116,7 @@ impl Router {
         Self {
             routes: config.routes.clone(),
             source: config.source.clone().into(),
-            config_file: config.file.clone(),
+            config_files: config.file_paths(),
             on_unmatched: config.on_unmatched,
             unmatched_policy: match config.on_unmatched {
                 OnUnmatched::Halt => RejectionPolicy::Halt,
@@ -370,7 +370,7 @@ impl Router {
         };
         let message =
             format!("{} has no column `{column}`{fix}{suggestion}", describe_origin(shape));
-        Err(ConfigError::invalid(location, message).in_file(self.config_file.as_deref()))
+        Err(ConfigError::invalid(location, message).in_files(&self.config_files))
     }
 
     /// Checks that each column that a route uses as the message timestamp has a suitable type.
@@ -386,7 +386,7 @@ impl Router {
                 let name = shape.columns.get(index).map_or("", |column| &column.name);
                 let message = format!("column `{name}` of table `{}` {problem}", table_name(shape));
                 let error = ConfigError::invalid(column.location, message);
-                return Err(error.in_file(self.config_file.as_deref()));
+                return Err(error.in_files(&self.config_files));
             }
         }
         Ok(())

@@ -255,6 +255,8 @@ sinks:
 source: {postgres: {url: postgres://relay@db/shop}}
 http: {tls: {cert_file: tls.crt, key_file: tls.key, ca_file: ca.crt}}
 max_delay: 20ms
+extends: /dev/null
+headers: {example: a}
 ---
 source: {postgres: {url: postgres://relay@db/shop, slot: example}}
 sinks:

@@ -165,3 +165,12 @@ fn the_schema_accepts_every_example_and_rejects_a_typo() {
 
     assert!(validate("source: {postgres: {url: x, slto: a}}").unwrap_err().contains("slto"));
 }
+
+#[test]
+fn the_schema_accepts_files_that_are_complete_only_together() {
+    let schema = jsonschema::validator_for(&serde_json::from_str(&json_schema()).unwrap()).unwrap();
+    let sinks = json!({"events": {"kafka": {"properties": {"client.id": "acme"}}}});
+    assert!(schema.is_valid(&json!({"extends": "_base.yaml", "sinks": sinks})));
+    assert!(schema.is_valid(&json!({"source": {"postgres": {"mode": "table"}}})));
+    assert!(!schema.is_valid(&json!({"extends": ["_base.yaml"]})));
+}

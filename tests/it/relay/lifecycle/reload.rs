@@ -18,6 +18,7 @@ on_postgres!(
     a_wrong_configuration_changes_nothing_and_says_why,
     a_reload_may_name_a_topic_that_the_brokers_create,
     a_rotated_secret_applies_no_edit_of_the_file,
+    a_reload_applies_an_edit_of_the_extended_file,
     a_password_that_is_rotated_in_its_file_is_used_without_a_restart,
     password_rotation_under_load_does_not_end_the_session
 );
@@ -191,6 +192,59 @@ async fn a_rotated_secret_applies_no_edit_of_the_file(server: Server) {
     let is_applied = |status: &serde_json::Value| status["reload"]["outcome"] == "applied";
     let status = relay.wait_status("the second rotation", is_applied).await;
     assert!(status["reload"]["refused_since"].is_string(), "{status}");
+}
+
+/// The relay inherits a top-level header and a secret. Its own file never changes.
+async fn a_reload_applies_an_edit_of_the_extended_file(server: Server) {
+    let database = Database::create(server, "extends").await;
+    database.create_outbox().await;
+    let folder = TempDir::new().unwrap();
+    let base = folder.path().join("_base.yaml");
+    let write_base = |headers: &str| {
+        let text = format!("headers: {headers}\r\nroutes: [{{key: '${{file:key}}'}}]\r\n");
+        fs::write(&base, format!("\u{feff}{text}")).unwrap();
+    };
+    write_base("{region: eu, tenant: none}");
+    fs::write(folder.path().join("key"), "first").unwrap();
+    let settings = Settings::stdout(&database)
+        .with("extends", base.to_str().unwrap())
+        .with("headers", json!({"tenant": "acme"}));
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+
+    // The automatic reload for a changed secret must not apply the edit.
+    write_base("{region: us}");
+    fs::write(folder.path().join("next_key"), "second").unwrap();
+    fs::rename(folder.path().join("next_key"), folder.path().join("key")).unwrap();
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 1.0).await;
+    database.insert("order", "a", 1).await;
+    let event = relay.wait_printed(1).await.remove(0);
+    assert_eq!(event["key"], "second");
+    assert_eq!(event["headers"]["region"], "eu");
+    assert_eq!(event["headers"]["tenant"], "acme");
+    database.wait_confirmed(database.wal_end().await).await;
+
+    relay.signal("HUP");
+    wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 2.0).await;
+    database.insert("order", "a", 2).await;
+    assert_eq!(relay.wait_printed(2).await[1]["headers"]["region"], "us");
+    let shown = Relay::subcommand(&settings, "config", &["show"]).stdout;
+    let shown = String::from_utf8(shown).unwrap();
+    assert!(shown.contains("region: us") && !shown.contains("extends:"), "{shown}");
+
+    // The parser finds the first mistake, and only the table shows the second.
+    for (round, headers) in (1_u32..).zip(["{region: [us]}", "{region: '${regoin}'}"]) {
+        write_base(headers);
+        relay.signal("HUP");
+        wait_metric(&relay, "pgoutbox_reloads_total", REFUSED, f64::from(round)).await;
+    }
+    relay.wait_for_log(&["_base.yaml:1:19:", "`headers.region`"]).await;
+    relay.wait_for_log(&["_base.yaml:1:19:", "has no column `regoin`"]).await;
+
+    write_base("{region: [us]}");
+    let report = Relay::subcommand(&settings, "config", &["validate"]);
+    assert_eq!(report.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&report.stdout).contains("_base.yaml:1:19"), "{report:?}");
 }
 
 /// The role's password changes before the password file does. The relay loses its connection in

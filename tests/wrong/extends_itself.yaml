@@ -1,0 +1,4 @@
+extends: extends_itself.yaml
+source:
+  postgres:
+    url: postgres://relay@db/shop

@@ -1,0 +1,4 @@
+extends: [_brokers.yaml, _alerts.yaml]
+source:
+  postgres:
+    url: postgres://relay@db/shop

@@ -1,0 +1,4 @@
+extends: _base.yaml
+source:
+  postgres:
+    url: postgres://relay@db/shop

@@ -1,0 +1,4 @@
+extend: _base.yaml
+source:
+  postgres:
+    url: postgres://relay@db/shop

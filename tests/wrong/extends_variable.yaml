@@ -1,0 +1,4 @@
+extends: ${env:STAGE}.yaml
+source:
+  postgres:
+    url: postgres://relay@db/shop

@@ -1,0 +1,4 @@
+source:
+  postgres:
+    url: postgres://relay@db/shop
+headers: [tenant=acme]
