@@ -210,6 +210,25 @@ pub(crate) fn children_of(pid: u32) -> Vec<u32> {
     list.split_whitespace().filter_map(|child| child.parse().ok()).collect()
 }
 
+/// Returns the bytes of resident memory that only this process maps.
+pub(crate) fn private_memory(pid: u32) -> u64 {
+    sum_memory_fields(pid, &["Private_Clean", "Private_Dirty"])
+}
+
+/// Returns the proportional set size (PSS) of a process in bytes, in which a shared page is divided
+/// among the processes that map it.
+pub(crate) fn proportional_memory(pid: u32) -> u64 {
+    sum_memory_fields(pid, &["Pss"])
+}
+
+fn sum_memory_fields(pid: u32, fields: &[&str]) -> u64 {
+    let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
+    // A line looks like `Pss:    1234 kB`.
+    let lines = rollup.lines().filter_map(|line| line.split_once(':'));
+    let sizes = lines.filter(|(field, _)| fields.contains(field)).map(|(_, size)| size);
+    sizes.map(|size| size.trim_end_matches("kB").trim().parse::<u64>().unwrap() * 1024).sum()
+}
+
 /// Creates a temporary directory that the server account owns. Its path is short, because it holds
 /// Unix sockets.
 ///
