@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help example test-frameworks check-examples check-web-ui check-release check-dependencies check-advisories site demo demo-cassandra test test-slow test-upgrade test-cluster test-kubernetes test-collector simulate chaos check format bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist chaos-dist install uninstall services-down test-hosts test-arm64 check-setup check-shards writable-prefix
+.PHONY: help example test-frameworks check-examples check-web-ui check-release check-dependencies check-advisories site demo demo-cassandra test test-slow test-upgrade test-cluster test-kubernetes test-collector simulate chaos check format bench bench-outage bench-fleet compare parity fuzz helm pictures test-soak soak dist test-dist chaos-dist install uninstall services-down test-hosts test-arm64 check-setup check-shards writable-prefix
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -118,6 +118,12 @@ bench-outage: ## Measure the WAL that broker outages retain, and the recovery; w
 	@dev/services install build postgres kafka rabbitmq alertmanager debezium
 	cargo bench --locked --features internals --bench relay --no-run
 	dev/with-services bench postgres rabbitmq -- cargo bench --locked --features internals --bench relay
+
+bench-fleet: export BENCH_ONLY ?= fleet
+bench-fleet: ## Compare 20 relays with one Kafka Connect worker, and measure the supervisor of 10 and 100 relays
+	@dev/services install build postgres kafka debezium
+	cargo bench --locked --features internals --bench relay --no-run
+	dev/with-services bench postgres -- cargo bench --locked --features internals --bench relay
 
 parity: export PGOUTBOX_SERVICES_SYNC := off
 parity: ## Record Debezium's output for the cases in tests/parity (PGOUTBOX_PARITY=case,case)

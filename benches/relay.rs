@@ -34,7 +34,7 @@
 //! | `BENCH_SERVER` | `oldest` selects the oldest supported PostgreSQL |
 //! | `BENCH_PROPERTIES` | librdkafka's properties, such as `linger.ms=20,compression.type=lz4` |
 //! | `BENCH_FAULT_SECONDS` | How long a destination rejects events in `parking/…` |
-//! | `BENCH_SECONDS` | How long tables are polled in `polling/…` and `tenants/…`, latency is measured in `distant/…`, and a constant load in `cost/…` |
+//! | `BENCH_SECONDS` | How long tables are polled in `polling/…` and `tenants/…`, latency is measured in `distant/…`, and a constant load in `cost/…` and `fleet/…` |
 //! | `BENCH_IDLE_SECONDS` | How long topics are idle before the measurement of `distant/idle-topics`, and a relay before that of `cost/idle` and `cost/quiet` |
 //! | `BENCH_RATE` | The events per second of `distant/idle-topics` |
 
@@ -59,6 +59,7 @@ mod support {
     mod certificates;
     mod cluster;
     mod database;
+    mod fleet;
     mod kafka_connect;
     mod keyspace;
     mod management;
@@ -85,6 +86,7 @@ mod support {
     pub(crate) use certificates::Certificates;
     pub(crate) use cluster::{Cluster, Sql};
     pub(crate) use database::Database;
+    pub(crate) use fleet::{Fleet, FleetFiles};
     pub(crate) use kafka_connect::KafkaConnect;
     pub(crate) use keyspace::{Keyspace, OutboxRow};
     pub(crate) use outage::{OutageFixture, OutageSink};
@@ -136,6 +138,8 @@ mod delay;
 mod distant;
 #[path = "relay/drain.rs"]
 mod drain;
+#[path = "relay/fleet.rs"]
+mod fleet;
 #[path = "relay/gap.rs"]
 mod gap;
 #[path = "relay/load.rs"]
@@ -225,15 +229,19 @@ fn main() {
     runtime.block_on(async {
         let mut report = Report::new();
 
-        // The next six groups do not use the shared servers. If `BENCH_ONLY` selects only one of
-        // these groups, the program ends without starting those servers. `compare`, `outage` and
-        // `cost` run only in that case.
+        // The next seven groups do not use the shared servers. If `BENCH_ONLY` selects only one of
+        // these groups, the program ends without starting those servers. `compare`, `outage`,
+        // `fleet` and `cost` run only in that case.
         if report.selects_only("compare") {
             compare::run_selected(&mut report).await;
             return report.finish();
         }
         if report.selects_only("outage") {
             outage::run_selected(&mut report).await;
+            return report.finish();
+        }
+        if report.selects_only("fleet") {
+            fleet::run_selected(&mut report).await;
             return report.finish();
         }
         if report.selects_only("cost") {

@@ -26,7 +26,7 @@
 #[path = "compare/contender.rs"]
 mod contender;
 #[path = "compare/debezium.rs"]
-mod debezium;
+pub(crate) mod debezium;
 #[path = "compare/producer.rs"]
 pub(crate) mod producer;
 // This module is a proxy that makes the local Kafka broker appear distant or slow.
