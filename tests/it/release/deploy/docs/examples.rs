@@ -67,9 +67,11 @@ fn load(block: &str) -> Result<Option<Config>, String> {
 
     // An example that says how to reach its database must load as it is. Any other example, and any
     // configuration within Helm values, counts as an excerpt, which is completed first.
-    let is_complete = ["/source/postgres/url", "/source/cassandra"]
+    let has_database = ["/source/postgres/url", "/source/cassandra"]
         .iter()
         .any(|pointer| document.pointer(pointer).is_some());
+    // The file that an example extends does not exist here, so that example is an excerpt too.
+    let is_complete = has_database && example.get("extends").is_none();
     let text =
         if is_complete { block.into_owned() } else { with_required_settings(example.clone()) };
     let config_path = None;
@@ -96,6 +98,7 @@ fn example_variable(name: &str) -> Option<String> {
 
 /// Adds the required settings that an excerpt omits.
 fn with_required_settings(mut excerpt: Value) -> String {
+    excerpt.as_object_mut().unwrap().remove("extends");
     let set_if_missing = |value: &mut Value, default: Value| {
         if value.is_null() {
             *value = default;
