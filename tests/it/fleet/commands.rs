@@ -43,7 +43,6 @@ async fn the_commands_work_on_the_named_relay(server: Server) {
         "audit",
         "verify --since 1h",
         "parked list",
-        "parked retry --all",
         "tail --for 1s",
         "recover --all --dry-run",
         "clean --keep 1h --dry-run",
@@ -54,6 +53,10 @@ async fn the_commands_work_on_the_named_relay(server: Server) {
     assert!(run_on_globex("status").contains("globex"));
     assert!(run_on_globex("config show").contains(globex.database.name()));
     assert!(run_on_globex(&format!("trace {id}")).contains("delivered"));
+
+    // Only the running relay can give this answer.
+    let output = files.run_expecting(1, &["parked", "retry", "--all", "--name", "globex"]);
+    assert!(output.contains("no matching events are parked"), "{output}");
 }
 
 async fn a_printed_fix_names_its_relay_and_works(server: Server) {
