@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::admin::drop::{self, DropOptions};
+use crate::admin::other_server_warning;
 use crate::cli::runtime;
 use crate::cli::screen::print_note;
 use crate::cli::wait::wait_for_delivery;
@@ -19,6 +20,12 @@ pub(super) fn hand_over(
 ) -> Result<bool, Failure> {
     let successors = {
         let runtime = runtime()?;
+        // The wait uses the relay's own connection, so it would prove nothing about another server.
+        if let Some(url) = &admin_url
+            && let Some(warning) = runtime.block_on(other_server_warning(config, url))
+        {
+            return Err(Failure::fixable(warning).fix("name the relay's own server in `--url`"));
+        }
         let options = DropOptions { url: admin_url, slot: None, force: false, trial: None };
         let plan = runtime.block_on(drop::plan(config, options))?;
         // A relay that has stopped with nothing left to deliver needs no successor.
