@@ -22,9 +22,10 @@ pub(super) fn hand_over(
         let runtime = runtime()?;
         // The wait uses the relay's own connection, so it would prove nothing about another server.
         if let Some(url) = &admin_url
-            && let Some(warning) = runtime.block_on(other_server_warning(config, url))
+            && runtime.block_on(other_server_warning(config, url)).is_some()
         {
-            return Err(Failure::fixable(warning).fix("name the relay's own server in `--url`"));
+            let message = "`--url` names another server than the configuration does";
+            return Err(Failure::fixable(message).fix("name the relay's own server in `--url`"));
         }
         let options = DropOptions { url: admin_url, slot: None, force: false, trial: None };
         let plan = runtime.block_on(drop::plan(config, options))?;
