@@ -19,6 +19,8 @@
 //! - `admin_url` warns if the administrator's URL leads to another server than the configured one.
 //! - `endpoint` reaches a running relay over HTTP, through a client called a *peer*. `identity`
 //!   checks that it is the relay that the configuration describes.
+//! - `fleet_endpoint` reaches the supervisor of a directory of relays, and `directory` repeats a
+//!   command for each of its files.
 //! - `direct` generates a configuration from command-line options and from what the database
 //!   contains.
 //! - `parse` reads the arguments, `help` groups the commands in `--help`, and `manual` generates
@@ -32,6 +34,8 @@ mod prompt;
 mod admin_url;
 mod identity;
 mod endpoint;
+mod fleet_endpoint;
+mod directory;
 mod token;
 mod direct;
 mod init;

@@ -6,18 +6,21 @@
 
 use std::cmp::Reverse;
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
 
+use super::directory::{DirectoryReport, RelayStep, member_command, read_relays};
 use super::screen::print;
 use super::token::configured_status;
 use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::check::run_all;
-use crate::config::Config;
+use crate::config::{Config, FleetConfig};
 use crate::primitives::failure::Failure;
+use crate::primitives::unit::{counted, show_bytes};
 use crate::report::finding::{Finding, Level};
 use crate::service::status::{Problem, ProblemKind};
 
@@ -26,11 +29,13 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const EXAMPLES: &str = "\
 If the relay runs on this host, its current problems follow as warnings.
+For a directory, checks each relay, their conflicts and their memory; with --json, each finding also has `relay`.
 
 Exit code: 0 if no check reports an error, 1 if any does, 2 if the configuration is invalid.
 
 Examples:
   pgoutbox check -c orders.yaml
+  pgoutbox check -c /etc/pgoutbox/relays
   pgoutbox check -c orders.yaml --json | jq '.[] | select(.severity != \"ok\")'";
 
 #[derive(Debug, Args)]
@@ -44,6 +49,11 @@ pub(super) struct CheckArgs {
 }
 
 pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Failure> {
+    if let Some(directory) = config.directory() {
+        config.reject_shard_option("check -c DIRECTORY")?;
+        return check_directory(directory, json);
+    }
+
     let config = config.load()?;
     let runtime = runtime()?;
     let mut findings = runtime.block_on(run_all(&config))?;
@@ -74,6 +84,36 @@ pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Fai
     print_findings(&findings, json).map_err(output_failure)?;
     let has_error = findings.iter().any(|finding| finding.severity == Level::Error);
     Ok(if has_error { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Checks each relay in `directory`, and then the memory that they need together.
+fn check_directory(directory: &Path, json: bool) -> Result<ExitCode, Failure> {
+    let fleet = read_relays(directory)?;
+    // Without a valid `_fleet.yaml`, no relay starts.
+    FleetConfig::load(directory)?;
+    let mut report = DirectoryReport::new(json);
+    report.run_each(&fleet, |entry| {
+        if let Err(failure) = &entry.loaded {
+            return Err(failure.clone());
+        }
+        Ok(RelayStep::Run(Box::new(member_command(&entry.member, &["check"])?)))
+    })?;
+
+    let valid_count = fleet.entries.iter().filter(|entry| entry.loaded.is_ok()).count();
+    let prediction = format!(
+        "up to {} for {}",
+        show_bytes(fleet.predicted_memory_bytes() as f64),
+        counted(valid_count as u64, "relay")
+    );
+    if json {
+        report.add_finding(/* name */ None, &Finding::ok("memory", prediction))?;
+    } else {
+        report.print_text(&format!("memory  {prediction}"))?;
+    }
+    if let Some(advice) = fleet.memory_warning() {
+        report.add_finding(/* name */ None, &Finding::from_advice("memory", advice))?;
+    }
+    report.finish()
 }
 
 /// Returns the current problems of this configuration's relay, or none if it does not answer on

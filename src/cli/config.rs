@@ -2,17 +2,18 @@
 //! or prints the JSON Schema of such files. No subcommand connects to a server.
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
 use super::check::print_findings;
+use super::directory::{DirectoryReport, RelayStep, member_command, read_relays};
 use super::screen::{print, print_json};
 use super::{ConfigArgs, output_failure};
 use crate::admin::route_test::{self, FieldDifference, TestResult};
 use crate::admin::validate::{client_errors, validate};
-use crate::config;
+use crate::config::{self, FleetEntry, FleetMember};
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 use crate::report::finding::{Finding, Level};
@@ -40,7 +41,7 @@ pub(super) enum ConfigCommand {
     /// Report all errors and likely mistakes, without servers or secrets
     ///
     /// Values from unset variables and missing files are listed as not checked. Exits with code 2
-    /// if the configuration is invalid.
+    /// if the configuration is invalid. For a directory, validates each relay and their conflicts.
     #[command(after_help = "Examples:\n  pgoutbox config validate -c orders.yaml --strict")]
     Validate {
         #[command(flatten)]
@@ -101,6 +102,11 @@ fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
 /// Prints the findings about a file. The exit code is 2 for an error, 1 for a warning if `strict`
 /// is set, and else 0.
 fn run_validation(config: &ConfigArgs, strict: bool, json: bool) -> Result<ExitCode, Failure> {
+    if let Some(directory) = config.directory() {
+        config.reject_shard_option("config validate -c DIRECTORY")?;
+        return validate_directory(directory, strict, json);
+    }
+
     let file = &config.path();
     // Unlike a normal load, an inspection collects all errors, and tolerates unset variables and
     // missing files.
@@ -116,6 +122,24 @@ fn run_validation(config: &ConfigArgs, strict: bool, json: bool) -> Result<ExitC
     };
     print_findings(&findings, json).map_err(output_failure)?;
     Ok(code.into())
+}
+
+fn validate_directory(directory: &Path, strict: bool, json: bool) -> Result<ExitCode, Failure> {
+    let fleet = read_relays(directory)?;
+    let mut words = vec!["config", "validate"];
+    words.extend(strict.then_some("--strict"));
+    let mut report = DirectoryReport::new(json);
+    report.run_each(&fleet, |FleetEntry { member, loaded }| {
+        // A file may fail to load only for lack of its secrets. So that failure counts only if
+        // `--name` cannot select the file.
+        let is_selectable =
+            FleetMember::new(directory, &member.name).is_ok() && member.path().is_file();
+        match loaded {
+            Err(failure) if !is_selectable => Err(failure.clone()),
+            _ => Ok(RelayStep::Run(Box::new(member_command(member, &words)?))),
+        }
+    })?;
+    report.finish()
 }
 
 /// Runs the route tests in `files`, each of which compares the message for a sample row with the

@@ -4,12 +4,14 @@
 //! steps that are printed here.
 
 mod idle;
+mod member;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 
+use self::member::RunningMember;
 use super::admin_url::warn_of_other_server;
 use super::screen::{print, print_note};
 use super::{ConfigArgs, duration, output_failure, runtime};
@@ -25,6 +27,8 @@ it and no other slot may use it; the `pgoutbox` schema is removed with the last 
 Its indexes and the privileges of the relay's role are kept too; the command prints the statements that remove them.
 
 With Cassandra, removes the group's state and parked events, and keeps its offsets in the lock table.
+
+In a directory of relays, stops the relay first, and keeps it stopped. Remove its file afterwards.
 
 Without --force, fails if the slot or group is in use or events are undelivered. Safe to run more than once.
 With --idle, a running relay is accepted, but new or undelivered events are not, even with --force. It needs PostgreSQL.
@@ -95,7 +99,7 @@ pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
     }
 
     let config = arguments.config.load()?;
-    let done = runtime()?.block_on(arguments.drop_relay(&config));
+    let done = runtime()?.block_on(Box::pin(arguments.drop_relay(&config)));
     done.map(|()| ExitCode::SUCCESS)
 }
 
@@ -103,39 +107,104 @@ impl DropArgs {
     /// Removes the configured relay, or the relay that `--slot` names.
     async fn drop_relay(self, config: &Config) -> Result<(), Failure> {
         let Self { url, slot, force, dry_run, yes, config: config_args, trial: _, idle: _ } = self;
-        let options = DropOptions { url, slot, force, trial: None };
+        let options = || DropOptions { url: url.clone(), slot: slot.clone(), force, trial: None };
         let skip_countdown = yes || dry_run;
         match &config.source {
             SourceConfig::Postgres(source) => {
                 config_args.reject_shard_option("drop")?;
                 let config = config.for_postgres(source);
-                warn_of_other_server(&config, options.url.as_ref(), skip_countdown).await;
-                apply_and_print(&drop::plan(&config, options).await?, dry_run).await
+                warn_of_other_server(&config, url.as_ref(), skip_countdown).await;
             }
             #[cfg(feature = "cassandra")]
-            SourceConfig::Cassandra(source) => {
+            SourceConfig::Cassandra(_) => {
                 if config_args.shard.is_some() {
                     let warning = "`--shard` has no effect: `drop` removes all shards of the group";
                     super::prompt::warn_and_count_down(warning, skip_countdown);
                 }
-                let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
-                if !dry_run {
-                    plan.apply().await?;
-                }
-                print_steps(&plan.steps, dry_run)?;
-                // A dry run fails here if the real drop would be refused.
-                plan.check()
             }
         }
+
+        let member = member::to_be_dropped(config, &options()).await;
+        let running = match member {
+            Some(member) => RunningMember::find(config, member).await,
+            None => None,
+        };
+        if let Some(running) = &running {
+            // A wrong login, or a refusal that is already certain, must not stop the relay.
+            let (warnings, steps) = Box::pin(preview(config, options())).await?;
+            if !force {
+                running.require_nothing_parked()?;
+            }
+            if dry_run {
+                print_warnings(&warnings);
+                print_steps(&steps, dry_run)?;
+                member::announce_stop(force);
+                return Ok(());
+            }
+            running.stop().await?;
+        }
+
+        let outcome = Box::pin(plan_and_apply(config, options(), dry_run)).await;
+        match (&outcome, member) {
+            (Ok(()), Some(member)) if !dry_run => member::advise_removal(member),
+            (Err(_), Some(_)) if running.is_some() => member::advise_restart(),
+            _ => {}
+        }
+        outcome
+    }
+}
+
+/// Returns the warnings and the steps of a drop, whether or not it would be refused now.
+async fn preview(
+    config: &Config,
+    options: DropOptions,
+) -> Result<(Vec<String>, Vec<DropStep>), Failure> {
+    match &config.source {
+        SourceConfig::Postgres(source) => {
+            let plan = drop::plan(&config.for_postgres(source), options).await?;
+            Ok((plan.warnings, plan.steps))
+        }
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(source) => {
+            let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
+            Ok((Vec::new(), plan.steps))
+        }
+    }
+}
+
+async fn plan_and_apply(
+    config: &Config,
+    options: DropOptions,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    match &config.source {
+        SourceConfig::Postgres(source) => {
+            let plan = drop::plan(&config.for_postgres(source), options).await?;
+            apply_and_print(&plan, dry_run).await
+        }
+        #[cfg(feature = "cassandra")]
+        SourceConfig::Cassandra(source) => {
+            let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
+            if !dry_run {
+                plan.apply().await?;
+            }
+            print_steps(&plan.steps, dry_run)?;
+            // A dry run fails here if the real drop would be refused.
+            plan.check()
+        }
+    }
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        print_note(&format!("warning: {warning}"));
     }
 }
 
 /// Applies a plan for PostgreSQL unless this is a dry run, and prints its warnings and steps. A dry
 /// run prints the steps even if the real drop would be refused, and fails afterwards.
 async fn apply_and_print(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
-    for warning in &plan.warnings {
-        print_note(&format!("warning: {warning}"));
-    }
+    print_warnings(&plan.warnings);
     let mut steps = plan.steps.clone();
     if !dry_run {
         steps.extend(drop::apply(plan).await?);

@@ -1,21 +1,48 @@
 //! Locates the HTTP endpoint of a running relay and fetches its status, for commands such as
 //! `status`, `wait` and `parked`.
 
+use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::config_args::add_name_fix;
 use super::{local_connect_address, prompt};
 use crate::config::{Config, HttpTls, SourceConfig};
-use crate::net::http_client::{HttpError, RelayPeer};
+use crate::net::http_client::{HttpError, RelayPeer, encode_url_component};
 use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
+use crate::relay::control::ParkedError;
+use crate::service::fleet_status::FleetStatus;
 use crate::service::status::{SourceIdentity, StatusSnapshot};
 
+/// What separates the address of a directory's supervisor from the name of one of its relays.
+const MEMBER_PATH_PREFIX: &str = "/relays/";
+
+const WRONG_ADDRESS_FIX: &str = "check that the URL is a relay's `http.listen` address";
+
 /// Returns a client for the relay at `url`. It uses the TLS settings of `config`, or the defaults
-/// if there is none.
+/// if there is none. For a relay in a directory, `url` may be the supervisor's address.
 pub(super) fn relay_at_url(url: &str, config: Option<&Config>) -> Result<RelayPeer, Failure> {
     let tls = config.and_then(|it| it.http_tls.as_ref()).map_or_default(HttpTls::client_settings);
-    Ok(RelayPeer { url: validate_url(url)?, credentials: None, tls })
+    let path = config.map_or_default(Config::http_path);
+    Ok(RelayPeer { url: with_member_path(&validate_url(url)?, &path), credentials: None, tls })
+}
+
+/// Returns the path at which a supervisor serves the relay `name`.
+pub(super) fn member_path(name: &str) -> String {
+    format!("{MEMBER_PATH_PREFIX}{}", encode_url_component(name))
+}
+
+/// Appends `path`, which is a [`member_path`] or empty, unless `url` already selects a relay.
+pub(super) fn with_member_path(url: &str, path: &str) -> String {
+    if supervisor_url(url).is_some() { url.to_owned() } else { format!("{url}{path}") }
+}
+
+/// Returns `url` without its [`member_path`], or `None` if it does not end in one.
+pub(super) fn supervisor_url(url: &str) -> Option<&str> {
+    let (supervisor, name) = url.rsplit_once(MEMBER_PATH_PREFIX)?;
+    // In `http://relays/outbox`, the word is the host.
+    (!name.contains('/') && !supervisor.ends_with('/')).then_some(supervisor)
 }
 
 /// Returns a client for the relay at this configuration's `http.listen` address. Fails if that is
@@ -75,23 +102,47 @@ pub(super) fn warn_of_database_url(urls: &[String], config: &Config, skips_count
 /// version knows.
 pub(super) async fn fetch_status(peer: &RelayPeer) -> Result<(Value, StatusSnapshot), Failure> {
     let url = &peer.url;
+    let document = fetch_status_document(peer).await?;
+    if let Some(fleet) = parse_fleet_status(&document) {
+        let names = Vec::from_iter(fleet.relays.into_iter().map(|relay| relay.name));
+        let message = format!("`{url}` serves a directory of relays");
+        let fix = format!("specify that directory with `-c`, and {}", add_name_fix(&names));
+        return Err(Failure::configuration(message).fix(fix));
+    }
+    let status =
+        StatusSnapshot::deserialize(&document).map_err(|error| unreadable_status(url, error))?;
+    Ok((document, status))
+}
+
+/// Fetches `/status` from a relay or from the supervisor of a directory.
+pub(super) async fn fetch_status_document(peer: &RelayPeer) -> Result<Value, Failure> {
+    let url = &peer.url;
     let response = peer.get("/status").await.map_err(|error| request_failure(url, error))?;
-    let wrong_address_fix = "check that the URL is a relay's `http.listen` address";
-    if !response.status().is_success() {
-        let message = format!("`{url}/status` returned {}", response.status());
-        return Err(Failure::definite(message).fix(wrong_address_fix));
+    let code = response.status();
+    if code.is_success() {
+        return serde_json::from_slice(response.body())
+            .map_err(|error| unreadable_status(url, error));
     }
 
-    let parsed = serde_json::from_slice::<Value>(response.body())
-        .and_then(|document| Ok((StatusSnapshot::deserialize(&document)?, document)));
-    let (status, document) = parsed.map_err(|error| {
-        Failure::definite(format!(
-            "`{url}/status` did not return a relay status that this version can read"
-        ))
-        .cause(error)
-        .fix(wrong_address_fix)
-    })?;
-    Ok((document, status))
+    // A supervisor says why it cannot forward the request.
+    if supervisor_url(url).is_some()
+        && matches!(code, StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE)
+        && let Ok(error) = serde_json::from_slice::<ParkedError>(response.body())
+    {
+        return Err(error.into_failure());
+    }
+    Err(Failure::definite(format!("`{url}/status` returned {code}")).fix(WRONG_ADDRESS_FIX))
+}
+
+/// Parses a response of `/status`, if it is that of a supervisor.
+pub(super) fn parse_fleet_status(document: &Value) -> Option<FleetStatus> {
+    FleetStatus::deserialize(document).ok().filter(|status| status.fleet)
+}
+
+fn unreadable_status(url: &str, error: serde_json::Error) -> Failure {
+    let message =
+        format!("`{url}/status` did not return a relay status that this version can read");
+    Failure::definite(message).cause(error).fix(WRONG_ADDRESS_FIX)
 }
 
 /// Converts the error of a request to the relay at `url` into a failure with a fix.
@@ -116,6 +167,18 @@ pub(super) fn request_failure(url: &str, error: HttpError) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_relay_is_added_to_the_address_of_its_supervisor_once() {
+        let path = member_path("acme");
+        for (url, expected) in [
+            ("http://one:7432", "http://one:7432/relays/acme"),
+            ("http://one:7432/relays/acme", "http://one:7432/relays/acme"),
+            ("http://relays/outbox", "http://relays/outbox/relays/acme"),
+        ] {
+            assert_eq!(with_member_path(url, &path), expected);
+        }
+    }
 
     #[test]
     fn a_url_without_an_http_scheme_is_rejected_without_printing_a_password() {

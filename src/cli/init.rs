@@ -4,8 +4,9 @@
 //! Two further forms of the command print a starter configuration (`--example`), and create an
 //! *inbox* (`--inbox`), the table with which a consumer deduplicates events. `run --init` and
 //! `reshard` share this module's progress output. [`ignored`] warns about the options that have no
-//! effect in the chosen form.
+//! effect in the chosen form, and [`directory`] sets up all the relays of a directory.
 
+mod directory;
 mod ignored;
 
 use std::io::{self, IsTerminal, Write};
@@ -35,6 +36,10 @@ Examples:
   pgoutbox init -c orders.yaml --existing send      # backfill existing unsent rows
   pgoutbox init -c orders.yaml --print | psql shop  # print the SQL and run it separately
   pgoutbox init -c orders.yaml --print --migration  # print the outbox table for a migration tool
+
+For a directory, sets up each relay in its own database, and continues after a failure. With --url, it skips the relays
+on other servers. An option such as --existing answers for all relays; otherwise each one asks, or fails without a terminal:
+  pgoutbox init -c /etc/pgoutbox/relays --url postgres://postgres@db
 
 With Cassandra, registers the consumer group and adopts its offsets from the lock table (docs/cassandra.md):
   pgoutbox init -c orders.yaml --print | cqlsh      # create the tables and grants as an administrator
@@ -101,6 +106,9 @@ struct SetupArgs {
     /// privileges that `run` needs
     #[arg(long, value_name = "ADMIN", value_parser = |url: &str| Ok::<_, String>(Secret::new(url)), help_heading = SETUP)]
     url: Option<Secret>,
+    /// Take `--url` from the environment, where `init` for a directory has put it
+    #[arg(long, hide = true, conflicts_with = "url")]
+    inherit_url: bool,
     /// Create the configured outbox table if it does not exist
     #[arg(long, help_heading = SETUP)]
     create_table: bool,
@@ -178,8 +186,11 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         inbox,
         role,
         direct,
-        setup,
+        mut setup,
     } = arguments;
+    if setup.inherit_url {
+        setup.url = Some(directory::inherited_url()?);
+    }
     let mut out = io::stdout();
 
     if subscriber {
@@ -217,6 +228,11 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         discovered.warn_about_file();
         write(&mut out, &discovered.example_file())?;
         return Ok(ExitCode::SUCCESS);
+    }
+
+    // The SQL of `--print` is for one database, so it needs `--name`.
+    if !print && let Some(path) = config.directory() {
+        return directory::run(path, &setup);
     }
 
     let config = config.load()?;

@@ -17,6 +17,9 @@ use super::{Cli, Command, help};
 /// The ID of `-c`, which is the name of its field in [`ConfigArgs`](super::ConfigArgs).
 const CONFIG_OPTION: &str = "config";
 
+/// The ID of `--name`.
+const NAME_OPTION: &str = "name";
+
 /// Words that other programs use, each with the command that has the same meaning here.
 const SYNONYMS: [(&str, &str); 3] =
     [("replay", "resend"), ("start", "run"), ("validate", "config validate")];
@@ -38,6 +41,14 @@ pub(super) fn command_line(words: &[OsString]) -> Result<Cli, clap::Error> {
         && let Some(command) = name_if_without_config(&cli.command)
     {
         let message = format!("the argument '--config <FILE>' cannot be used with '{command}'");
+        return Err(program.error(ErrorKind::ArgumentConflict, message));
+    }
+    // Somebody may expect `--name` to name the relay that such a command generates.
+    if let Some((_, command_matches)) = matches.subcommand()
+        && matches!(command_matches.try_contains_id(NAME_OPTION), Ok(true))
+        && let Some(command) = name_if_without_config(&cli.command)
+    {
+        let message = format!("the argument '--name <NAME>' cannot be used with '{command}'");
         return Err(program.error(ErrorKind::ArgumentConflict, message));
     }
     if let Some((name, command_matches)) = matches.subcommand()

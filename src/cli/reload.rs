@@ -3,9 +3,10 @@
 //!
 //! The command polls `/status`, which needs no token and so keeps answering when a reload changes
 //! `http.token`. Once the attempt has an outcome, `GET /reload` adds the error, and says whether
-//! the relay has read the same text as this command.
+//! the relay has read the same text as this command. [`directory`] reloads a directory of relays.
 
 mod delivery;
+mod directory;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use self::delivery::InstancesAfterReload;
-use super::endpoint::{fetch_status, relay_at_url, request_failure};
+use super::endpoint::{fetch_status, relay_at_url, request_failure, with_member_path};
 use super::screen::{print, print_note};
 use super::token::{TokenSource, with_token};
 use super::{ConfigArgs, duration, local_connect_address, output_failure, runtime};
@@ -44,12 +45,15 @@ const EXAMPLES: &str = "\
 The relay tests the new configuration while it keeps delivering, and keeps the current one if the test fails.
 Shards on this host are reloaded in turn, until one fails. With a standby, run this on each host, on the standby's first.
 An active instance keeps the stream. The command names it, and the instances that have another configuration.
+For a directory, new files start a relay, changed ones reload it, and removed ones stop it. With --name, only that relay
+is reloaded; if it is not running, the whole directory is.
 
 Exit codes: 0 once the new configuration has started; 2 if it is invalid; 1 if it is refused for another reason,
 if the relay's file differs from this one, if the relay has lost the stream to another configuration, or on a timeout.
 
 Examples:
   pgoutbox reload -c orders.yaml
+  pgoutbox reload -c /etc/pgoutbox/relays
   pgoutbox reload -c orders.yaml --relay http://10.0.0.7:7432
   pgoutbox reload -c orders.yaml --pid 4711";
 
@@ -89,17 +93,33 @@ enum Progress {
 }
 
 pub(super) fn run(arguments: ReloadArgs) -> Result<ExitCode, Failure> {
+    let runtime = runtime()?;
+    if let Some(path) = arguments.config.directory() {
+        arguments.config.reject_shard_option("reload -c DIRECTORY")?;
+        return runtime.block_on(Box::pin(directory::run(path, &arguments)));
+    }
+
     let file = arguments.config.read()?;
     let access = file.parse_access(arguments.config.shard)?;
     let file_digest = file.digest();
     let tokens = TokenSource::of_access(&access);
 
-    let runtime = runtime()?;
     for url in select_urls(&arguments, &access)? {
+        let peer = relay_at_url(&url, /* config */ None)?;
         let peer = RelayPeer {
+            url: with_member_path(&peer.url, &access.path),
             tls: access.tls.as_ref().map_or_default(HttpTls::client_settings),
-            ..relay_at_url(&url, /* config */ None)?
+            ..peer
         };
+        let url = peer.url.clone();
+        if let Some(member) = arguments.config.member()?
+            && runtime.block_on(directory::lacks_process(&peer, &member.name))
+        {
+            let name = &member.name;
+            print_note(&format!("relay `{name}` is not running, so its directory is reloaded"));
+            return runtime.block_on(Box::pin(directory::run(&member.directory, &arguments)));
+        }
+
         // With `--pid`, the endpoint may be unreachable until the reload.
         let before = runtime.block_on(fetch_status(&peer));
         let was_active = before.as_ref().is_ok_and(|(_, status)| status.is_active());
@@ -160,11 +180,7 @@ async fn request_reload(
 ) -> Result<AwaitedAttempt, Failure> {
     if let Some(pid) = arguments.pid {
         let now = Timestamp::now();
-        kill_process(pid, Signal::HUP).map_err(|error| {
-            Failure::definite(format!("cannot send SIGHUP to process {}", pid.as_raw_nonzero()))
-                .cause(error)
-                .fix("check the process ID, and run the command as the relay's user or as root")
-        })?;
+        send_reload_signal(pid)?;
         return Ok(AwaitedAttempt::StartedAfter(now));
     }
 
@@ -203,6 +219,14 @@ async fn request_reload(
     }
     let accepted: ReloadAccepted = parse_response(url, &response)?;
     Ok(AwaitedAttempt::Number(accepted.attempt))
+}
+
+fn send_reload_signal(pid: Pid) -> Result<(), Failure> {
+    kill_process(pid, Signal::HUP).map_err(|error| {
+        Failure::definite(format!("cannot send SIGHUP to process {}", pid.as_raw_nonzero()))
+            .cause(error)
+            .fix("check the process ID, and run the command as the relay's user or as root")
+    })
 }
 
 /// Adds the way to reload without the token to a `failure` to get it.

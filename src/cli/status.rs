@@ -2,8 +2,9 @@
 //! endpoint.
 //!
 //! If the relay does not answer, the command reads the state of its slot from the database. The
-//! module `set` handles a configuration with several shards.
+//! module `set` handles a configuration with several shards, and `fleet` a directory of relays.
 
+mod fleet;
 pub(super) mod set;
 
 use std::io::{self, IsTerminal};
@@ -14,14 +15,19 @@ use clap::Args;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::endpoint::{configured_relay, fetch_status, relay_at_url};
+use super::endpoint::{
+    configured_relay, fetch_status, fetch_status_document, member_path, parse_fleet_status,
+    relay_at_url, with_member_path,
+};
+use super::fleet_endpoint::supervisor_peer;
 use super::identity::ExpectedRelay;
 use super::screen::{Screen, StatusLine, print, print_note};
 use super::token::{TokenSource, web_ui_link, with_token};
 use super::{ConfigArgs, output_failure, print_failure, runtime};
 use crate::admin::shards::slot_statistics;
-use crate::config::{Config, Secret, SourceMode};
+use crate::config::{Config, FleetConfig, Secret, SourceMode};
 use crate::net::http_client::RelayPeer;
+use crate::primitives::advice;
 use crate::primitives::failure::Failure;
 use crate::service::status::{StatusSnapshot, short_status_lines, slot_summary, status_lines};
 
@@ -39,6 +45,7 @@ If the relay is down, reads the lag of its slot from the database.
 Without the relay's token, which it reads through the configuration file, it shows no text from rows.
 
 For several shards, shows one line per shard, from the database and from the relays that answer on this host.
+For a directory, shows one line per relay, the worst first, and exits with 1 if any has a critical problem.
 With Cassandra, shows the configured shard, its lag without the delay, and any buckets that it does not read.
 
 Exit codes: 0 if the relay is ready (streaming, or on standby for a relay with the same name), 1 if it is
@@ -48,6 +55,7 @@ Examples:
   pgoutbox status -c orders.yaml
   pgoutbox status -c orders.yaml --watch
   pgoutbox status -c orders.yaml --link
+  pgoutbox status -c /etc/pgoutbox/relays
   pgoutbox status --relay http://relay-1:7432 --json | jq .blocked_by
   pgoutbox status --relay http://relay-1:7432 >/dev/null || echo 'not ready'";
 
@@ -110,10 +118,10 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     let format = Format::of(&arguments);
     let (peer, config) = match &arguments.url {
         Some(url) => {
-            // With `--relay`, the configuration file is optional, and only supplies the token and
-            // the certificates to trust.
+            // With `--relay`, the configuration is optional, and only supplies the token and the
+            // certificates to trust.
             let config = arguments.config.load().ok();
-            (relay_at_url(url, config.as_ref())?, config)
+            (named_peer(url, &arguments.config, config.as_ref())?, config)
         }
         // A relay that `run --url` started has no configuration file, and listens on the default
         // address.
@@ -121,6 +129,13 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
             (relay_at_url(DEFAULT_RELAY_URL, /* config */ None)?, None)
         }
         None => {
+            if let Some(directory) = arguments.config.directory() {
+                advice::set_config_file(directory);
+                let config = FleetConfig::load(directory).map_err(Failure::from);
+                let peer = supervisor_peer(&config.map_err(with_relay_fix)?, /* url */ None)?;
+                let showing = fleet::run(&peer, Some(directory), arguments.watch, format);
+                return runtime()?.block_on(Box::pin(showing));
+            }
             let config = arguments.config.load().map_err(with_relay_fix)?;
             if let Some(config) = config.postgres()
                 && config.selected_shards().len() > 1
@@ -134,6 +149,18 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     let has_explicit_url = arguments.url.is_some();
     let mut command = StatusCommand { peer, config, has_explicit_url, token: None, format };
     runtime()?.block_on(async {
+        // Without a relay's file, only the answer shows whether the address is a supervisor's.
+        if command.config.is_none() {
+            match fetch_status_document(&command.peer).await {
+                Ok(document) if parse_fleet_status(&document).is_some() => {
+                    let directory = None;
+                    let showing = fleet::run(&command.peer, directory, arguments.watch, format);
+                    return Box::pin(showing).await;
+                }
+                Err(failure) if !arguments.watch => return Err(failure),
+                _ => {}
+            }
+        }
         if !arguments.watch {
             return command.show_once().await;
         }
@@ -147,8 +174,39 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-/// Prints the link to the web UI of each selected shard, or of the relay that `--relay` names.
+/// Returns a client for `url`, the value of `--relay`. `config` is the relay that `selected` names,
+/// if that could be loaded.
+fn named_peer(
+    url: &str,
+    selected: &ConfigArgs,
+    config: Option<&Config>,
+) -> Result<RelayPeer, Failure> {
+    if config.is_some() {
+        return relay_at_url(url, config);
+    }
+    let fleet = selected.config.is_dir().then(|| FleetConfig::load(&selected.config));
+    let peer = match fleet {
+        Some(Ok(fleet)) => supervisor_peer(&fleet, Some(url))?,
+        _ => relay_at_url(url, /* config */ None)?,
+    };
+    let path = selected.name.as_deref().map_or_default(member_path);
+    Ok(RelayPeer { url: with_member_path(&peer.url, &path), ..peer })
+}
+
+/// Prints the link to the web UI of each selected shard, of the relay that `--relay` names, or to
+/// the overview of a directory.
 async fn print_links(arguments: &StatusArgs) -> Result<(), Failure> {
+    if let Some(directory) = arguments.config.directory() {
+        let config = FleetConfig::load(directory)?;
+        let url = supervisor_peer(&config, arguments.url.as_deref())?.url;
+        // Without `http.token`, each relay has a token of its own, and the overview needs none.
+        let link = match &config.http_token {
+            Some(token) => web_ui_link(&url, token),
+            None => format!("{url}/"),
+        };
+        return print(&(link + "\n")).map_err(output_failure);
+    }
+
     let config = arguments.config.load()?;
     let peers: Result<Vec<_>, _> = match &arguments.url {
         Some(url) => relay_at_url(url, Some(&config)).map(|peer| vec![peer]),
@@ -161,11 +219,21 @@ async fn print_links(arguments: &StatusArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Suggests `--relay` when the configuration file cannot be loaded. The relay may still answer,
-/// because it keeps running after a failed reload.
+/// Suggests `--relay` when the configuration cannot be loaded, unless there is a fix. The relay may
+/// still answer, because it keeps running after a failed reload.
 fn with_relay_fix(failure: Failure) -> Failure {
+    if failure.known_fix().is_some() {
+        return failure;
+    }
     failure
         .fix("to ask a running relay without the file: `pgoutbox status --relay http://HOST:PORT`")
+}
+
+/// Returns the lines with which `--watch` shows a failed request.
+fn failure_lines(failure: &Failure) -> Vec<StatusLine> {
+    let error = StatusLine::unlabeled(format!("error: {failure}"));
+    let fix = failure.known_fix().map(|fix| StatusLine::unlabeled(format!(" fix: {fix}")));
+    [error].into_iter().chain(fix).collect()
 }
 
 struct StatusCommand {
@@ -301,12 +369,9 @@ impl StatusCommand {
                     Ok(())
                 }
                 Err(failure) => {
-                    let slot = self.slot_line().await;
-                    let error = StatusLine::unlabeled(format!("error: {failure}"));
-                    let fix = failure
-                        .known_fix()
-                        .map(|fix| StatusLine::unlabeled(format!(" fix: {fix}")));
-                    screen.show(&[error].into_iter().chain(fix).chain(slot).collect::<Vec<_>>())
+                    let mut lines = failure_lines(failure);
+                    lines.extend(self.slot_line().await);
+                    screen.show(&lines)
                 }
             };
             match write_result {

@@ -25,8 +25,8 @@ const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a relay has to report the expected fingerprint. It lags for a moment after the relay or
 /// the database has started.
-const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
-const PROOF_RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(super) const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PROOF_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 const UNPROVEN: &str = "the relay has not shown that it uses the database of this configuration";
 
@@ -63,6 +63,15 @@ impl TokenSource {
         if let Some(token) = &self.configured {
             return Ok(token.clone());
         }
+        self.stored_token_for(status).await
+    }
+
+    /// Returns the stored token, if the relay that has answered with `status` provably uses the
+    /// database that has it.
+    pub(super) async fn stored_token_for(
+        &self,
+        status: &StatusSnapshot,
+    ) -> Result<Secret, Failure> {
         match self.read_stored().await? {
             Some(stored) if status.database_fingerprint.as_ref() == Some(&stored.fingerprint) => {
                 Ok(stored.secret)

@@ -80,6 +80,11 @@ pub fn set_fleet_member(directory: &Path, name: &str) {
     SELECTION.get_or_init(|| Selection::new(directory, Some(name)));
 }
 
+/// Returns whether the displayed subcommands select one relay of a directory.
+pub fn is_for_fleet_member() -> bool {
+    SELECTION.get().is_some_and(|selection| selection.name.is_some())
+}
+
 impl OwnCommand {
     /// Returns the command line for the relay `name` in `directory`, whatever this process has set.
     pub fn for_member(self, directory: &Path, name: &str) -> String {

@@ -14,6 +14,10 @@ in_fast_suite!(
     an_option_of_the_listing_is_refused_before_a_subcommand,
     a_synonym_suggests_the_command_with_its_meaning,
     an_option_that_looks_like_a_filter_suggests_no_redirect,
+    name_selects_one_relay_of_a_directory,
+    name_is_refused_without_a_directory,
+    a_directory_is_validated_past_an_invalid_file,
+    init_skips_the_relays_on_another_server,
     relay_and_url_both_give_the_address_of_the_relay,
 );
 
@@ -142,4 +146,56 @@ fn an_option_that_looks_like_a_filter_suggests_no_redirect() {
     assert_refused("resend --topic=orders", "use '--aggregate-type'");
     // A misspelled redirect is still corrected.
     assert_refused("resend --all --to-topc rebuild", "'--to-topic'");
+}
+
+/// Runs `pgoutbox LINE -c DIRECTORY` on the relays `acme` and `orders`, and on `broken`, whose file
+/// is invalid. None of their servers exists.
+fn run_on_directory(line: &str) -> Outcome {
+    let directory = TempDir::new().unwrap();
+    for (name, extra_line) in [("acme", ""), ("broken", "rutes: []"), ("orders", "")] {
+        let text = format!(
+            "name: {name}\n\
+             source: {{postgres: {{url: 'host=/no-such-folder/{name} user=relay', slot: {name}}}}}\n\
+             sinks: {{out: {{kafka: {{brokers: 'kafka.invalid:9092'}}}}}}\n\
+             {extra_line}\n"
+        );
+        fs::write(directory.path().join(format!("{name}.yaml")), text).unwrap();
+    }
+    run(&format!("{line} -c {}", directory.path().display()))
+}
+
+fn name_selects_one_relay_of_a_directory() {
+    let shown = run_on_directory("config show --name acme");
+    assert!(shown.code == Some(0) && shown.stdout.contains("name: acme"), "{shown:?}");
+
+    for line in ["config show", "init --print", "drop", "config show --name acne"] {
+        let outcome = run_on_directory(line);
+        let lists_relays = outcome.stderr.contains("`acme` or `broken` or `orders`");
+        assert!(outcome.code == Some(2) && lists_relays, "{line}: {outcome:?}");
+    }
+}
+
+fn name_is_refused_without_a_directory() {
+    assert_refused("config show -c orders.yaml --name orders", "is not a directory");
+    assert_refused("run --url host=/no-such-folder --name a", "'--name <NAME>' cannot be used");
+}
+
+fn a_directory_is_validated_past_an_invalid_file() {
+    let outcome = run_on_directory("config validate --json");
+    assert_eq!(outcome.code, Some(2), "{outcome:?}");
+    let findings: Vec<Value> = serde_json::from_str(&outcome.stdout).unwrap();
+    let has = |relay: &str, key: &str, value: &str| {
+        findings.iter().any(|finding| finding["relay"] == relay && finding[key] == value)
+    };
+    assert!(has("broken", "severity", "error") && has("orders", "message", "valid"), "{outcome:?}");
+}
+
+fn init_skips_the_relays_on_another_server() {
+    let outcome = run_on_directory("init --url postgres://admin:hush@%2Fno-such-folder%2Facme");
+    assert_eq!(outcome.code, Some(2), "{outcome:?}");
+    for line in ["skipped  1 relay: orders", "failed   1 relay: acme", "invalid  1 relay: broken"] {
+        assert!(outcome.stdout.contains(line), "{line}: {outcome:?}");
+    }
+    assert!(outcome.stdout.contains("--name orders --url ADMIN`"), "{outcome:?}");
+    assert!(!format!("{outcome:?}").contains("hush"), "{outcome:?}");
 }

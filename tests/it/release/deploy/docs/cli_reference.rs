@@ -23,7 +23,8 @@ Every command that reads a configuration takes these options, so the sections be
 
 | Option | Meaning |
 |---|---|
-| `-c`, `--config <FILE>` | Path to the configuration file; it may also precede the command. The default is `PGOUTBOX_CONFIG`, or else `pgoutbox.yaml` |
+| `-c`, `--config <FILE>` | Path to the configuration file, or to a directory of relays; it may also precede the command. The default is `PGOUTBOX_CONFIG`, or else `pgoutbox.yaml` |
+| `--name <NAME>` | Use only this relay of the directory that `-c` names |
 | `--shard <INDEX>` | Use only this shard; overrides `PGOUTBOX_SHARD` and `shard.index` |
 | `-h`, `--help` | Print help |
 
@@ -33,7 +34,8 @@ Every command that reads a configuration takes these options, so the sections be
 /// Matches the entry of a common option in the help, including its description, which is indented
 /// by ten spaces.
 static COMMON_OPTION_ENTRY: LazyLock<Regex> = LazyLock::new(|| {
-    let first_line = r"(?:  -c, --config <FILE>|      --shard <INDEX>|  -h, --help).*\n";
+    let first_line =
+        r"(?:  -c, --config <FILE>|      --name <NAME>|      --shard <INDEX>|  -h, --help).*\n";
     Regex::new(&format!(r"(?m)^{first_line}(?:\n? {{10}}.*\n)*")).unwrap()
 });
 
