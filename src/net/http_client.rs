@@ -10,6 +10,7 @@ mod retry;
 mod pool;
 mod clients;
 mod transport;
+mod loopback;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,7 @@ use crate::config::{Credentials, TlsFiles, percent_encode};
 pub(super) use clients::HttpOptions;
 pub use clients::USER_AGENT;
 pub use error::{HttpError, root_cause_message};
+pub use loopback::LoopbackClient;
 pub(crate) use pool::RenewedPool;
 use redirect::RedirectedRequest;
 pub use retry::{is_temporary, retry_after};

@@ -1,6 +1,6 @@
 //! Serves the relay's HTTP endpoint: metrics, health probes, status, operator requests and the web
 //! UI. The service starts one [`HttpServer`], and keeps it across reloads unless its address
-//! changes.
+//! changes. The supervisor of a directory has other routes, which [`fleet`] defines.
 //!
 //! | Path | Response |
 //! |---|---|
@@ -46,6 +46,7 @@ mod pause;
 mod resend;
 mod console;
 mod reload;
+pub mod fleet;
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -63,7 +64,7 @@ use hyper::header::{
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
@@ -72,6 +73,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::either::Either;
 
 use self::checks::CheckRunner;
+use super::certificate::ServerCertificate;
 use super::status::{Audience, Status, StatusSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
@@ -114,7 +116,40 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
-/// The state that all request handlers share.
+/// Whose routes a listener serves.
+#[derive(Clone)]
+enum Responder {
+    Relay(Arc<EndpointState>),
+    Fleet(Arc<fleet::FleetEndpoint>),
+}
+
+impl Responder {
+    /// Returns the TLS certificate, or `None` for plain HTTP.
+    fn certificate(&self) -> Option<Arc<ServerCertificate>> {
+        match self {
+            Self::Relay(endpoint) => endpoint.status.borrow().certificate.clone(),
+            Self::Fleet(endpoint) => endpoint.certificate.clone(),
+        }
+    }
+
+    async fn respond(
+        &self,
+        request: Request<Incoming>,
+        peer: IpAddr,
+    ) -> Result<Response<Full<Bytes>>, Infallible> {
+        let mut response = match self {
+            Self::Relay(endpoint) => Box::pin(respond(request, peer, endpoint)).await,
+            Self::Fleet(endpoint) => Box::pin(fleet::respond(request, endpoint)).await,
+        };
+        for (name, value) in SECURITY_HEADERS {
+            // A forwarded response already has these headers, which must not be repeated.
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        Ok(response)
+    }
+}
+
+/// The state that all request handlers of a relay share.
 #[derive(Debug)]
 struct EndpointState {
     /// The handle to the current relay. A reload replaces it.
@@ -173,9 +208,7 @@ impl HttpServer {
     /// Starts a task that serves `status` on `listener`, and samples it after the alerts'
     /// `evaluations`.
     pub fn start(listener: TcpListener, status: Status, evaluations: watch::Receiver<()>) -> Self {
-        if let Ok(address) = listener.local_addr() {
-            tracing::info!(%address, "http endpoint listening");
-        }
+        log_address(&listener);
         let (status, status_receiver) = watch::channel(status);
         let endpoint = Arc::new(EndpointState {
             status: status_receiver,
@@ -187,7 +220,7 @@ impl HttpServer {
         });
         let task = tokio::spawn(async move {
             tokio::join!(
-                accept_connections(listener, &endpoint),
+                accept_connections(listener, Responder::Relay(Arc::clone(&endpoint))),
                 sampler::sample_after_evaluations(&endpoint, evaluations)
             );
         });
@@ -212,7 +245,13 @@ impl Drop for HttpServer {
     }
 }
 
-async fn accept_connections(listener: TcpListener, endpoint: &Arc<EndpointState>) {
+fn log_address(listener: &TcpListener) {
+    if let Ok(address) = listener.local_addr() {
+        tracing::info!(%address, "http endpoint listening");
+    }
+}
+
+async fn accept_connections(listener: TcpListener, responder: Responder) {
     let mut connections = JoinSet::new();
     let is_full = watch::Sender::new(false);
     loop {
@@ -225,8 +264,8 @@ async fn accept_connections(listener: TcpListener, endpoint: &Arc<EndpointState>
         }
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let endpoint = Arc::clone(endpoint);
-                connections.spawn(serve_connection(stream, peer, endpoint, is_full.subscribe()));
+                let responder = responder.clone();
+                connections.spawn(serve_connection(stream, peer, responder, is_full.subscribe()));
             }
             Err(error) => {
                 tracing::warn!(%error, "http endpoint cannot accept a connection");
@@ -240,10 +279,10 @@ async fn accept_connections(listener: TcpListener, endpoint: &Arc<EndpointState>
 async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
-    endpoint: Arc<EndpointState>,
+    responder: Responder,
     mut is_full: watch::Receiver<bool>,
 ) {
-    let certificate = endpoint.status.borrow().certificate.clone();
+    let certificate = responder.certificate();
     let has_request = AtomicBool::new(false);
 
     let connection = async {
@@ -256,7 +295,7 @@ async fn serve_connection(
         };
         let service = service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
-            Box::pin(respond(request, peer.ip(), &endpoint))
+            Box::pin(responder.respond(request, peer.ip()))
         });
         let connection = http1::Builder::new()
             .keep_alive(false)
@@ -313,11 +352,13 @@ async fn respond(
     request: Request<Incoming>,
     peer: IpAddr,
     endpoint: &EndpointState,
-) -> Result<Response<Full<Bytes>>, Infallible> {
-    let audience = endpoint.status.borrow().audience_with(bearer_token(&request));
-    let mut response = match OperatorRoute::of(&request) {
+) -> Response<Full<Bytes>> {
+    let audience = endpoint.status.borrow().audience_with(bearer_token(request.headers()));
+    match OperatorRoute::of(&request) {
         None => respond_from_memory(&request, audience, endpoint),
-        Some(_) if audience == Audience::Public => demand_token(endpoint),
+        Some(_) if audience == Audience::Public => {
+            demand_token(endpoint.status.borrow().token_fix())
+        }
         Some(OperatorRoute::Operator) => Box::pin(operator::respond(request, peer, endpoint)).await,
         Some(OperatorRoute::Console(allowed)) => {
             Box::pin(console::respond(request, allowed, peer, endpoint)).await
@@ -327,22 +368,17 @@ async fn respond(
         Some(OperatorRoute::ParkedEvent) => {
             parked_event::respond(&request.into_parts().0, endpoint).await
         }
-    };
-
-    let security_headers =
-        SECURITY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
-    response.headers_mut().extend(security_headers);
-    Ok(response)
+    }
 }
 
-fn bearer_token(request: &Request<Incoming>) -> Option<&str> {
-    let authorization = request.headers().get(AUTHORIZATION)?.to_str().ok()?;
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let authorization = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = authorization.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-fn demand_token(endpoint: &EndpointState) -> Response<Full<Bytes>> {
-    let fix = endpoint.status.borrow().token_fix();
+/// Refuses a request that lacks the token. `fix` says how to get it.
+fn demand_token(fix: String) -> Response<Full<Bytes>> {
     let failure = Failure::definite("missing or invalid bearer token").fix(fix);
     let mut response = operator::error_response(&(StatusCode::UNAUTHORIZED, failure));
     response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -356,9 +392,7 @@ fn respond_from_memory(
     endpoint: &EndpointState,
 ) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        let mut not_allowed = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "");
-        not_allowed.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return not_allowed;
+        return method_not_allowed("GET, HEAD");
     }
 
     let status = endpoint.status.borrow();
@@ -380,6 +414,12 @@ fn respond_from_memory(
             assets::static_file(path).unwrap_or_else(|| response(StatusCode::NOT_FOUND, TEXT, ""))
         }
     }
+}
+
+fn method_not_allowed(allowed: &'static str) -> Response<Full<Bytes>> {
+    let mut not_allowed = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "");
+    not_allowed.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    not_allowed
 }
 
 fn ok_or_internal_error(

@@ -126,7 +126,7 @@ impl ServerClients {
 }
 
 impl HttpOptions {
-    fn client_builder(self, tls: &ClientConfig) -> ClientBuilder {
+    pub(super) fn client_builder(self, tls: &ClientConfig) -> ClientBuilder {
         let mut builder = Client::builder()
             .tls_backend_preconfigured(tls.clone())
             .user_agent(USER_AGENT)

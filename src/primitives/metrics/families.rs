@@ -33,7 +33,8 @@ pub(super) fn record(collector: &impl Collector) {
     for (description, family) in collector.desc().into_iter().zip(collector.collect()) {
         let name = format!("{}_{}", super::PREFIX, description.fq_name);
         let kind = format!("{:?}", family.get_field_type()).to_lowercase();
-        let labels = description.variable_labels.clone();
+        let mut labels = description.variable_labels.clone();
+        labels.retain(|label| label != "relay");
         known.insert(name.clone(), Family { name, kind, labels });
     }
 }

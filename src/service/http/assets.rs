@@ -6,6 +6,8 @@ use hyper::{Response, StatusCode};
 
 use super::{TEXT, response, runbooks};
 
+const HTML: &str = "text/html; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Pairs the path of each named module in `page/console` with its text.
@@ -56,9 +58,20 @@ pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
     let script = SCRIPTS.iter().find(|(script_path, _)| *script_path == path);
     let (content_type, text) = match (path, script) {
         (_, Some((_, text))) => (JAVASCRIPT, *text),
-        ("/", _) => ("text/html; charset=utf-8", include_str!("page/index.html")),
-        ("/page.css", _) => ("text/css; charset=utf-8", include_str!("page/page.css")),
+        ("/", _) => (HTML, include_str!("page/index.html")),
+        ("/page.css", _) => (CSS, include_str!("page/page.css")),
         _ => (TEXT, runbooks::text_at(path)?),
+    };
+    Some(response(StatusCode::OK, content_type, text))
+}
+
+/// Like [`static_file`], for the overview of a directory, which also uses the console's files.
+pub(super) fn overview_file(path: &str) -> Option<Response<Full<Bytes>>> {
+    let (content_type, text) = match path {
+        "/" => (HTML, include_str!("page/fleet.html")),
+        "/fleet.css" => (CSS, include_str!("page/fleet.css")),
+        "/fleet.js" => (JAVASCRIPT, include_str!("page/fleet.js")),
+        _ => return static_file(path),
     };
     Some(response(StatusCode::OK, content_type, text))
 }

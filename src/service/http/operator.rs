@@ -63,6 +63,13 @@ pub(super) async fn respond(
 }
 
 pub(super) async fn read_request<T: DeserializeOwned>(body: Incoming) -> Result<T, RequestError> {
+    serde_json::from_slice(&read_body(body).await?).map_err(|error| {
+        let failure = Failure::definite("the request is invalid or not supported by this version");
+        (StatusCode::BAD_REQUEST, failure.cause(error))
+    })
+}
+
+pub(super) async fn read_body(body: Incoming) -> Result<Bytes, RequestError> {
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {
             let failure = format!("the request body exceeds {MAX_BODY_BYTES} bytes");
@@ -74,10 +81,7 @@ pub(super) async fn read_request<T: DeserializeOwned>(body: Incoming) -> Result<
             Failure::definite(format!("cannot read the request body: {error}")),
         )
     })?;
-    serde_json::from_slice(&body.to_bytes()).map_err(|error| {
-        let failure = Failure::definite("the request is invalid or not supported by this version");
-        (StatusCode::BAD_REQUEST, failure.cause(error))
-    })
+    Ok(body.to_bytes())
 }
 
 /// A skipped event records who skipped it. If a skip request names nobody, this fills in the peer's

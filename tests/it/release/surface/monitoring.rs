@@ -1,7 +1,7 @@
 //! Tests that the metrics, their types and labels, and the alert rules match the lists in
 //! `tests/surface`.
 
-use pgoutbox::internals::metrics::{Family, families, metrics_at_start};
+use pgoutbox::internals::metrics::{Family, families, fleet_metrics_at_start, metrics_at_start};
 use serde_json::{Value, json};
 
 use super::list::{Entries, assert_matches_list, regex_captures};
@@ -16,6 +16,9 @@ fn metrics_match_the_list() {
         scrape.lines().all(|line| line.starts_with('#') || line.contains("relay=\"")),
         "{scrape}"
     );
+
+    // This registers the families that only the supervisor of a directory has.
+    fleet_metrics_at_start();
 
     // A scrape omits the metrics that have no samples yet, so take the families from the registry.
     let mut observed = Entries::new();

@@ -6,9 +6,21 @@ const REQUEST_TIMEOUT_MS = 12_000;
 /** Several relays can be behind one origin, each under its own path. */
 const TOKEN_KEY = `token ${location.pathname}`;
 
+/** The path of the overview that lists this relay, or null if the relay is not one of a directory. */
+export const OVERVIEW_PATH = /^(.*\/)relays\/[^/]+\/$/.exec(location.pathname)?.[1] ?? null;
+
 /** @param {string} token */
 export function rememberToken(token) {
+  // An overview's new token replaces the older ones of its relays.
+  for (const key of Object.keys(localStorage)) {
+    if (key.startsWith(`${TOKEN_KEY}relays/`)) localStorage.removeItem(key);
+  }
   localStorage.setItem(TOKEN_KEY, token);
+}
+
+/** A relay without a token of its own uses the overview's, so that no link has to contain it. */
+function rememberedToken() {
+  return localStorage.getItem(TOKEN_KEY) ?? (OVERVIEW_PATH && localStorage.getItem(`token ${OVERVIEW_PATH}`));
 }
 
 /**
@@ -19,7 +31,7 @@ export function rememberToken(token) {
  * @returns {Promise<T>}
  */
 export async function ask(path, request) {
-  const token = localStorage.getItem(TOKEN_KEY);
+  const token = rememberedToken();
   const response = await fetch(path, {
     method: request ? "POST" : "GET",
     headers: { "Content-Type": "application/json", ...(token && { Authorization: `Bearer ${token}` }) },

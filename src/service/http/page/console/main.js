@@ -1,9 +1,10 @@
 // Starts the web UI. While the page is visible, it polls the relay and updates every tab.
 
 import { pageWithoutAnswer } from "./absence.js";
-import { ask } from "./api.js";
+import { OVERVIEW_PATH, ask } from "./api.js";
 import { displayCauses } from "./causes.js";
 import { displayCheck } from "./check.js";
+import { find } from "./dom.js";
 import { displayEvents } from "./events.js";
 import { displayFigures } from "./figures.js";
 import { displayFlow } from "./flow.js";
@@ -35,6 +36,7 @@ takeTokenFromLink();
 // A link that is opened in this tab changes only the fragment, so the page is not loaded again.
 addEventListener("hashchange", takeTokenFromLink);
 startTabs();
+find("#all-relays").hidden = OVERVIEW_PATH === null;
 document.addEventListener("visibilitychange", poll);
 poll();
 
