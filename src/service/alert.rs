@@ -10,12 +10,14 @@
 //! Alertmanager or a webhook, has its own task, so an unavailable receiver delays nothing else.
 //!
 //! An alert is firing until it has an `ends_at`, and resolved from then on.
+//!
+//! The supervisor of a fleet has no rules. `fleet` sends its alerts through the same tasks.
 
 mod rule;
 mod receiver;
+mod fleet;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -30,7 +32,8 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::status::journal::{Journal, Tone};
-use receiver::{LatestAlerts, has_new_fix};
+pub use fleet::{FleetAlertKind, FleetAlerts, FleetCondition};
+use receiver::{AlertOrigin, LatestAlerts, has_new_fix};
 use rule::{Alert, RuleState};
 
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,10 +65,10 @@ impl Alerts {
         });
 
         for (index, receiver) in config.alerts.receivers.iter().cloned().enumerate() {
-            let config = Arc::clone(config);
+            let origin = AlertOrigin::of(config);
             let latest = self.latest.subscribe();
-            let status = status.clone();
-            self.tasks.spawn(receiver::run_delivery_loop(config, receiver, index, latest, status));
+            let status = Some(status.clone());
+            self.tasks.spawn(receiver::run_delivery_loop(origin, receiver, index, latest, status));
         }
         let (latest, evaluations) = (self.latest.clone(), self.evaluations.clone());
         self.tasks.spawn(run_evaluation_loop(rules, status.clone(), latest, evaluations));
@@ -149,7 +152,8 @@ fn set_gauge(alert: &Alert, metrics: &Metrics) {
     metrics.alerts.firing.with_label_values(&labels).set(i64::from(alert.ends_at.is_none()));
 }
 
-fn log_transition(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
+fn log_transition(Alert { name, severity, labels, annotations, ends_at, .. }: &Alert) {
+    let relay = labels.get("relay").map(String::as_str);
     let text = |annotation| annotations.get(annotation).map_or("", String::as_str);
     let description = text("description");
     let fix = text("fix");
@@ -157,16 +161,24 @@ fn log_transition(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
     let level = severity.name();
     match severity {
         _ if ends_at.is_some() => {
-            info!(alert = name, severity = level, description, "alert resolved");
+            info!(alert = name, relay, severity = level, description, "alert resolved");
         }
         Severity::Critical => {
-            error!(alert = name, severity = level, description, fix, runbook, "alert firing");
+            error!(
+                alert = name,
+                relay,
+                severity = level,
+                description,
+                fix,
+                runbook,
+                "alert firing"
+            );
         }
         Severity::Warning => {
-            warn!(alert = name, severity = level, description, fix, runbook, "alert firing");
+            warn!(alert = name, relay, severity = level, description, fix, runbook, "alert firing");
         }
         Severity::Info => {
-            info!(alert = name, severity = level, description, fix, runbook, "alert firing");
+            info!(alert = name, relay, severity = level, description, fix, runbook, "alert firing");
         }
     }
 }
@@ -189,13 +201,14 @@ fn record_in_journal(
 
 /// Sends a test alert to every receiver of `config`, first firing and then resolved.
 pub async fn send_test(config: &Config) -> Vec<(&ReceiverConfig, Result<(), Failure>)> {
+    let origin = AlertOrigin::of(config);
     let firing = test_alert(config);
     let mut results = Vec::new();
     for receiver in &config.alerts.receivers {
-        let mut result = receiver::send(config, receiver, &[&firing]).await;
+        let mut result = receiver::send(&origin, receiver, &[&firing]).await;
         if result.is_ok() {
             let resolved = Alert { ends_at: Some(Timestamp::now()), ..firing.clone() };
-            result = receiver::send(config, receiver, &[&resolved]).await;
+            result = receiver::send(&origin, receiver, &[&resolved]).await;
         }
         results.push((receiver, result.map_err(|error| Failure::transient(error.to_string()))));
     }

@@ -4,7 +4,6 @@
 //! repeated at the interval `alerts.repeat`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -35,6 +34,27 @@ const RETRY_BACKOFF: BackoffPolicy =
 /// How much of the body of a receiver's error response is shown.
 const MAX_EXCERPT_CHARS: usize = 300;
 
+/// What a notification says about the process that sends it.
+#[derive(Clone, Debug)]
+pub(super) struct AlertOrigin {
+    /// The relay's name, or `None` for the supervisor of a fleet.
+    pub(super) relay: Option<String>,
+    /// How often a firing alert is sent again.
+    pub(super) repeat: Duration,
+    /// The page that Alertmanager links to.
+    pub(super) generator_url: Option<String>,
+}
+
+impl AlertOrigin {
+    pub(super) fn of(config: &Config) -> Self {
+        Self {
+            relay: Some(config.name.clone()),
+            repeat: config.alerts.repeat,
+            generator_url: generator_url(config),
+        }
+    }
+}
+
 /// Why a notification has failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{failure}{body_excerpt}")]
@@ -46,18 +66,17 @@ pub(super) struct SendError {
 
 /// Sends the due alerts to `receiver`, which has this `index` in the configuration, until the
 /// channel `latest` closes. After a failure it backs off, and then sends the states that are
-/// current by then.
+/// current by then. A relay passes its `status`, which then shows how the deliveries fare.
 pub(super) async fn run_delivery_loop(
-    config: Arc<Config>,
+    origin: AlertOrigin,
     receiver: ReceiverConfig,
     index: usize,
     mut latest: watch::Receiver<LatestAlerts>,
-    status: Status,
+    status: Option<Status>,
 ) {
-    let Status { metrics, failing_receivers, .. } = status;
     let kind = receiver.kind.name();
     let address = &receiver.address;
-    let repeat = config.alerts.repeat;
+    let repeat = origin.repeat;
     let mut next_repeat_at = Instant::now() + repeat;
     let mut sent = LatestAlerts::new();
     let mut tries = 0;
@@ -67,11 +86,13 @@ pub(super) async fn run_delivery_loop(
         let current = latest.borrow_and_update().clone();
         let due = due_alerts(&current, &sent, is_repeat_due, receiver.kind);
         if !due.is_empty() {
-            if let Err(error) = send(&config, &receiver, &due).await {
-                metrics.alerts.failed.with_label_values(&[kind]).inc();
-                let name = format!("{kind} at `{address}`");
-                failing_receivers
-                    .insert(index, FailingReceiver { name, error: error.failure.to_string() });
+            if let Err(error) = send(&origin, &receiver, &due).await {
+                if let Some(Status { metrics, failing_receivers, .. }) = &status {
+                    metrics.alerts.failed.with_label_values(&[kind]).inc();
+                    let name = format!("{kind} at `{address}`");
+                    failing_receivers
+                        .insert(index, FailingReceiver { name, error: error.failure.to_string() });
+                }
                 let error = error.to_string();
                 if error != last_error {
                     let message = "cannot deliver alerts; retrying";
@@ -82,10 +103,12 @@ pub(super) async fn run_delivery_loop(
                 tries += 1;
                 continue;
             }
-            metrics.alerts.sent.with_label_values(&[kind]).inc();
+            if let Some(Status { metrics, failing_receivers, .. }) = &status {
+                metrics.alerts.sent.with_label_values(&[kind]).inc();
+                failing_receivers.remove(index);
+            }
             if tries > 0 {
                 info!(receiver = kind, address, "alert delivery has recovered");
-                failing_receivers.remove(index);
                 tries = 0;
                 last_error = String::new();
             }
@@ -139,7 +162,7 @@ pub(super) fn has_new_fix(alert: &Alert, earlier: &LatestAlerts) -> bool {
 
 /// Sends `alerts` in one request.
 pub(super) async fn send(
-    config: &Config,
+    origin: &AlertOrigin,
     receiver: &ReceiverConfig,
     alerts: &[&Alert],
 ) -> Result<(), SendError> {
@@ -147,11 +170,11 @@ pub(super) async fn send(
     let now = Timestamp::now();
     let (url, path, body) = match kind {
         ReceiverKind::Alertmanager => {
-            let body = alertmanager_body(config, alerts, now);
+            let body = alertmanager_body(origin, alerts, now);
             (url.expose(), "/api/v2/alerts", body)
         }
         // A webhook's URL is complete, so no path is appended.
-        ReceiverKind::Webhook => (url.expose(), "", webhook_body(config, alerts, now)),
+        ReceiverKind::Webhook => (url.expose(), "", webhook_body(origin, alerts, now)),
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
     let answer = peer.post_json(path, body.to_string().into()).await;
@@ -180,8 +203,8 @@ fn body_excerpt(body: &[u8]) -> String {
 /// Builds the `postableAlerts` of Alertmanager's API, version 2. As with Prometheus, a firing alert
 /// gets an end time in the future. It thus expires unless it is repeated, because a relay that has
 /// exited cannot resolve it.
-fn alertmanager_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
-    let lifetime = config.alerts.repeat.saturating_mul(REPEATS_UNTIL_EXPIRY).as_micros();
+fn alertmanager_body(origin: &AlertOrigin, alerts: &[&Alert], now: Timestamp) -> Value {
+    let lifetime = origin.repeat.saturating_mul(REPEATS_UNTIL_EXPIRY).as_micros();
     let expires_at_micros =
         now.as_micros().saturating_add(i64::try_from(lifetime).unwrap_or(i64::MAX));
     let postable = alerts.iter().map(|alert| {
@@ -191,8 +214,8 @@ fn alertmanager_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Valu
             "startsAt": alert.starts_at,
             "endsAt": alert.ends_at.unwrap_or(Timestamp::from_micros(expires_at_micros)),
         });
-        match generator_url(config) {
-            Some(url) => with_member(postable, "generatorURL", &url),
+        match &origin.generator_url {
+            Some(url) => with_member(postable, "generatorURL", url),
             None => postable,
         }
     });
@@ -200,7 +223,7 @@ fn alertmanager_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Valu
 }
 
 /// Builds the JSON document for a webhook, which docs/alerts.md describes.
-fn webhook_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
+fn webhook_body(origin: &AlertOrigin, alerts: &[&Alert], now: Timestamp) -> Value {
     let status = |is_firing| if is_firing { "firing" } else { "resolved" };
     let documents = alerts
         .iter()
@@ -208,9 +231,9 @@ fn webhook_body(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
     json!({
         "version": 1,
         "status": status(alerts.iter().any(|alert| alert.ends_at.is_none())),
-        "relay": config.name,
+        "relay": origin.relay,
         "sent_at": now,
-        "repeat_seconds": config.alerts.repeat.as_secs_f64(),
+        "repeat_seconds": origin.repeat.as_secs_f64(),
         "alerts": documents.collect::<Value>(),
     })
 }
@@ -317,7 +340,11 @@ mod tests {
         // At 00:01:00, a firing alert gets an end time that is four default repeat intervals of one
         // minute away.
         let now = Timestamp::from_micros(60_000_000);
-        let json = alertmanager_body(&config(), &[&firing_alert("a"), &resolved_alert("b")], now);
+        let json = alertmanager_body(
+            &AlertOrigin::of(&config()),
+            &[&firing_alert("a"), &resolved_alert("b")],
+            now,
+        );
         let expected = json!([
             {
                 "labels": {"alertname": "a"},
@@ -339,7 +366,9 @@ mod tests {
 
     #[test]
     fn a_webhook_gets_all_alerts_in_one_document() {
-        let json = |alerts: &[&Alert]| webhook_body(&config(), alerts, Timestamp::default());
+        let json = |alerts: &[&Alert]| {
+            webhook_body(&AlertOrigin::of(&config()), alerts, Timestamp::default())
+        };
         let both = json(&[&firing_alert("a"), &resolved_alert("b")]);
         assert_eq!(both["status"], "firing");
         assert_eq!(both["relay"], "orders");

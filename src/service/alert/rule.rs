@@ -12,11 +12,11 @@
 //! metric hovers around one of them. An unknown metric keeps an alert firing.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
 
-use crate::config::{AlertRule, Config, Severity};
+use crate::config::{AlertRule, AlertsConfig, Config, Severity};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
 use crate::primitives::{host, sabotage};
@@ -62,13 +62,7 @@ pub(super) struct RuleState {
 /// Returns the labels that every alert has, for the rule `name`. Labels identify an alert and must
 /// not change, so `slot` is the configured name, and not that of the slot in use.
 pub(super) fn common_labels(config: &Config, name: &str, severity: Severity) -> Labels {
-    let mut labels = Labels::new();
-    // Configured labels may override `instance`, but not the labels that are inserted after them.
-    labels.insert("instance".to_owned(), instance(config));
-    labels.extend(config.alerts.labels.clone());
-
-    labels.insert("alertname".to_owned(), name.to_owned());
-    labels.insert("severity".to_owned(), severity.name().to_owned());
+    let mut labels = instance_labels(&config.alerts, config.http_listen, name, severity);
     labels.insert("relay".to_owned(), config.name.clone());
     if let Some(slot) = config.source.postgres().and_then(|source| source.slot.as_deref()) {
         labels.insert("slot".to_owned(), slot.to_owned());
@@ -80,10 +74,27 @@ pub(super) fn common_labels(config: &Config, name: &str, severity: Severity) -> 
     labels
 }
 
+/// Returns the labels that need no relay, for a process whose endpoint is at `listen`.
+pub(super) fn instance_labels(
+    alerts: &AlertsConfig,
+    listen: Option<SocketAddr>,
+    name: &str,
+    severity: Severity,
+) -> Labels {
+    let mut labels = Labels::new();
+    // Configured labels may override `instance`, but not the labels that are inserted after them.
+    labels.insert("instance".to_owned(), instance(listen));
+    labels.extend(alerts.labels.clone());
+
+    labels.insert("alertname".to_owned(), name.to_owned());
+    labels.insert("severity".to_owned(), severity.name().to_owned());
+    labels
+}
+
 /// Returns the value of the label `instance`. Alertmanager identifies an alert by its labels, so
 /// without this one, an instance would resolve the alerts of the relay's other instances.
-fn instance(config: &Config) -> String {
-    match config.http_listen {
+fn instance(listen: Option<SocketAddr>) -> String {
+    match listen {
         Some(listen) => format!("{}:{}", host::name(), listen.port()),
         None => host::name(),
     }
@@ -92,15 +103,25 @@ fn instance(config: &Config) -> String {
 /// Returns the URL of this instance's `/alerts` page, which Alertmanager links to, or `None` if
 /// HTTP is off.
 pub(super) fn generator_url(config: &Config) -> Option<String> {
-    let listen = config.http_listen?;
+    let endpoint = endpoint_url(config.http_scheme(), config.http_listen, config.pod_ip)?;
+    Some(format!("{endpoint}{}/alerts", config.http_path()))
+}
+
+/// Returns the URL, without a path, at which other hosts reach the endpoint at `listen`.
+pub(super) fn endpoint_url(
+    scheme: &str,
+    listen: Option<SocketAddr>,
+    pod_ip: Option<IpAddr>,
+) -> Option<String> {
+    let listen = listen?;
     // A wildcard address such as 0.0.0.0 is useless in a link, so the pod's IP or the host name
     // replaces it.
-    let authority = match config.pod_ip {
+    let authority = match pod_ip {
         _ if !listen.ip().is_unspecified() => listen.to_string(),
         Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
-        None => instance(config),
+        None => instance(Some(listen)),
     };
-    Some(format!("{}://{authority}/alerts", config.http_scheme()))
+    Some(format!("{scheme}://{authority}"))
 }
 
 /// Hands each alert that was firing before a reload to the new rule with the same labels. An alert

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::{AlertMetric, Bound};
+use crate::config::{AlertMetric, Bound, FleetMember};
 use crate::postgres::monitor::SlotReport;
 use crate::relay::status::state::{RelayStatus, State};
 use crate::report::lag::LagReport;
@@ -318,4 +318,11 @@ fn the_generator_url_never_has_a_wildcard_address() {
     assert_eq!(generator_url(&config).unwrap(), format!("http://{}:80/alerts", host::name()));
     config.pod_ip = "fd00::7".parse().ok();
     assert_eq!(generator_url(&config).unwrap(), "http://[fd00::7]:80/alerts");
+}
+
+#[test]
+fn the_generator_url_of_a_member_leads_through_its_fleet() {
+    let member = FleetMember { directory: "/relays".into(), name: "orders".to_owned() };
+    let config = Config { member: Some(member), ..config() };
+    assert_eq!(generator_url(&config).unwrap(), "http://127.0.0.1:7432/relays/orders/alerts");
 }
