@@ -1,6 +1,10 @@
 //! Runs a relay as a service: selects its backend, reports its status, evaluates alerts, serves the
 //! HTTP endpoint, and handles signals and configuration reloads. The entry point is in [`process`].
 //!
+//! A directory of relays is a *fleet*. Its parent process is in [`supervisor`], and runs each relay
+//! in a child process, with which it talks through [`child_link`]. That is the *fleet's
+//! supervisor*, as opposed to the *relay's supervisor*, which is the session loop within a relay.
+//!
 //! The *monitor* is the backend's task that periodically *samples* the database, for example the
 //! lag of the slot. The module `monitor` starts it, and a field or parameter called `monitor` holds
 //! its latest report. In that report, `lag.looked_at` is the time of the last successful sample,
@@ -26,8 +30,10 @@ pub mod fleet_status;
 pub mod alert;
 pub mod http;
 pub mod signals;
+pub mod child_link;
 pub mod backend;
 mod monitor;
 mod instance_entry;
 mod standby_schemas;
 pub mod process;
+pub mod supervisor;

@@ -4,8 +4,12 @@
 //! from the options and the database instead. With `--init`, and for most trials, the database is
 //! first set up as by `pgoutbox init`. A *read-only* trial needs no setup, because it only queries
 //! the table or reads a temporary copy of a slot.
+//!
+//! For a directory, this process becomes the fleet's supervisor, which runs the same command with
+//! `--supervised` for each file.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -22,15 +26,15 @@ use super::token::web_ui_link;
 use super::{ConfigArgs, panic_hook, runtime};
 use crate::admin::init::{InitObserver, InitOptions, PendingAnswer, SkipNotice};
 use crate::admin::trial::{TrialEffect, TrialPlan, create_missing_table};
-use crate::config::{Config, Secret};
-use crate::primitives::advice;
+use crate::config::{Config, FLEET_FILE, FleetMember, Secret};
+use crate::primitives::advice::{self, INIT, RUN};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::stderr::{self, Stderr};
 use crate::relay::{LastingState, Options, Relay};
 use crate::service::backend::AnyBackend;
-use crate::service::http;
 use crate::service::process::Service;
-use crate::service::signals::{self, ControlRequest};
+use crate::service::signals::{self, ControlRequest, SecondStop};
+use crate::service::{child_link, http, supervisor};
 
 /// How long a new slot may wait for open transactions.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,6 +52,9 @@ SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in
 SIGHUP reloads the configuration; if the new one is invalid, the current one stays in effect.
 With PGOUTBOX_STAY_HALTED=true, a relay that starts with a lost slot stays up as `halted` until `recover` has run.
 
+With a directory, each file `NAME.yaml` runs as a relay in its own process, and all share one HTTP endpoint.
+A reload starts the new files, reloads the changed ones and stops the removed ones.
+
 With `--url`, no configuration file is needed: events are printed as they are committed, or sent to the
 destination given by an option such as `--kafka` or `--webhook`. Without `--slot` and `--poll`, this updates
 no row and stores no position. It reads a temporary slot, or queries the table if the role has only SELECT.
@@ -56,7 +63,8 @@ Examples:
   pgoutbox run --url postgres://me@localhost/shop
   pgoutbox run --url postgres://me@localhost/shop --kafka localhost:9092
   pgoutbox run -c orders.yaml
-  pgoutbox run -c orders.yaml --init --existing send";
+  pgoutbox run -c orders.yaml --init --existing send
+  pgoutbox run -c /etc/pgoutbox/relays";
 
 // The argument group `prepared` has the two options that set up the database before the relay
 // starts.
@@ -87,6 +95,12 @@ pub(super) struct RunArgs {
     /// do not wait 10 s after a warning
     #[arg(long, requires = "prepared")]
     yes: bool,
+    /// With a directory, apply changes of its files without waiting for a reload
+    #[arg(long, conflicts_with = "url")]
+    watch: bool,
+    // A fleet's supervisor passes this to its child processes.
+    #[arg(long, hide = true, requires = "name", conflicts_with_all = ["url", "init", "watch"])]
+    supervised: bool,
 }
 
 impl RunArgs {
@@ -107,17 +121,71 @@ struct Trial<'a> {
 pub(super) fn run(mut arguments: RunArgs) -> Result<ExitCode, Failure> {
     match arguments.url.take() {
         Some(url) => run_trial(arguments, &url)?,
-        None => run_configured(&arguments)?,
+        None => run_from_files(&arguments)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_configured(arguments: &RunArgs) -> Result<(), Failure> {
+fn run_from_files(arguments: &RunArgs) -> Result<(), Failure> {
     stderr::start_queue()?;
-    // The relay's messages suggest commands such as `pgoutbox status -c FILE`. Make that path
-    // absolute, because an operator may run them from another working directory.
-    let file = &arguments.config.config;
-    advice::set_config_file(std::path::absolute(file).as_ref().unwrap_or(file));
+    if let Some(directory) = arguments.config.directory() {
+        return run_fleet(arguments, absolute(directory));
+    }
+    match arguments.config.member()? {
+        Some(member) if arguments.supervised => run_member(&member),
+        // On its own, it would take the fleet's port, and compete with the fleet's child.
+        Some(FleetMember { directory, name }) => {
+            let message = format!(
+                "the relay `{name}` runs only with its directory, whose `{FLEET_FILE}` and port it \
+                 shares"
+            );
+            let fix = format!("`{}`", RUN.for_member(&directory, &name));
+            Err(Failure::configuration(message).fix(fix))
+        }
+        None if arguments.watch => {
+            Err(Failure::configuration("`--watch` needs a directory of relays")
+                .fix("omit `--watch`, or pass a directory to `-c`"))
+        }
+        None => run_configured(arguments),
+    }
+}
+
+/// Messages suggest commands such as `pgoutbox status -c FILE`, which an operator may run from
+/// another working directory. Links are not resolved, because Kubernetes swaps them at an update.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn run_fleet(arguments: &RunArgs, directory: PathBuf) -> Result<(), Failure> {
+    advice::set_config_file(&directory);
+    if arguments.init {
+        return Err(Failure::configuration("`--init` cannot be used with a directory of relays")
+            .fix(format!("run `{INIT}` first, and then `{RUN}`")));
+    }
+    if arguments.config.shard.is_some() {
+        return Err(Failure::configuration("the relays of a directory have no shards")
+            .fix("omit `--shard`"));
+    }
+
+    let runtime = runtime()?;
+    let outcome = runtime.block_on(supervisor::run(directory, arguments.watch));
+    panic_hook::abandon(runtime);
+    outcome
+}
+
+/// Runs one relay as a child of a fleet's supervisor, with the text that this parent sends.
+fn run_member(member: &FleetMember) -> Result<(), Failure> {
+    // Linux names a process after the path by which it was started, which is `/proc/self/exe`.
+    std::fs::write("/proc/self/comm", "pgoutbox").ok();
+    advice::set_fleet_member(&member.directory, &member.name);
+    let config = child_link::read_start()?.parse(/* shard_flag */ None)?;
+    // A halted relay shows its problem and sends its alerts, which one that has exited cannot.
+    let options = Options { awaits_recovery: true, ..Options::default() };
+    start(config, options, /* init */ None, /* trial */ None)
+}
+
+fn run_configured(arguments: &RunArgs) -> Result<(), Failure> {
+    advice::set_config_file(&absolute(&arguments.config.config));
     let config = arguments.config.load()?;
     // One process runs one shard, so this fails if several are configured and none is selected.
     config.require_shard_index()?;
@@ -244,7 +312,11 @@ async fn run_relay(
     let relay = Relay::new(config.clone(), backend, lasting, options)?;
     let service = Service::start(&relay, trial_listener).await?;
     let can_reload = config.file.is_some();
-    let mut control_requests = signals::listen(can_reload)?;
+    let (control_sender, mut control_requests) = signals::channel();
+    signals::listen(control_sender.clone(), can_reload, SecondStop::Exit)?;
+    if config.member.is_some() {
+        child_link::forward_orders(control_sender)?;
+    }
 
     if let Some(setup) = init {
         let log = InitLog { discovered: trial.map(|trial| trial.discovered) };

@@ -8,8 +8,11 @@
 //! A reload is prepared in another task while the current relay runs: the configuration is read,
 //! and the startup checks are run. Only then is the current relay drained and the next one started,
 //! so an invalid configuration changes nothing. [`Reloads`] records the outcome.
+//!
+//! A *member* of a fleet is a child process of the fleet's supervisor. Its `http.listen` and
+//! `http.tls` describe that parent's endpoint, which forwards requests to the member's own.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +25,14 @@ use tracing::{error, info, warn};
 use super::alert::Alerts;
 use super::backend::AnyBackend;
 use super::certificate::ServerCertificate;
+use super::child_link::{self, ChildReport};
 use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{ControlReceiver, ControlRequest};
 use super::status::{FailingReceivers, ProblemTracker, ReloadCause, Reloads, Status};
 use super::{instance_entry, standby_schemas};
 use crate::admin::validate;
-use crate::config::{Config, ConfigFile, Secret, WatchedFile};
+use crate::config::{Config, ConfigFile, FLEET_FILE, Secret, WatchedFile, require_free_stream};
 use crate::net::otlp::SpanExport;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
@@ -95,7 +99,7 @@ impl Service {
         listener: Option<TcpListener>,
     ) -> Result<Self, Failure> {
         let config = &relay.config;
-        let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
+        let certificate = load_certificate(config)?;
         relay.begin_status(relay.lasting.started_at);
         let monitor = Monitor::start(relay);
         let reloads = Reloads::default();
@@ -105,6 +109,8 @@ impl Service {
         let mut alerts = Alerts::default();
         alerts.follow(&status).await;
         let instance_entry = instance_entry::spawn(status.clone());
+        let listener =
+            if config.member.is_some() { Some(listen_for_parent().await?) } else { listener };
         let server = start_endpoint(listener, config.http_listen, status, &alerts).await?;
         Ok(Self {
             monitor,
@@ -192,9 +198,40 @@ impl Service {
             // This comes last, so that the endpoint never shows an applied reload together with the
             // previous relay's state.
             relay.metrics.reloads_applied.inc();
+            if reports_to_parent(config, &self.reloads) {
+                child_link::report(&ChildReport::Applied(Box::new(ConfigFile::as_applied(config))));
+            }
             self.reloads.record_applied(file_digest);
         }
     }
+}
+
+/// Loads the certificate of this process's endpoint. A member has none, because its parent
+/// terminates TLS.
+fn load_certificate(config: &Config) -> Result<Option<Arc<ServerCertificate>>, Failure> {
+    ServerCertificate::load(config.http_tls.as_ref().filter(|_| config.member.is_none()))
+}
+
+/// Binds a member's endpoint to any free local port, and tells the parent which that is.
+async fn listen_for_parent() -> Result<TcpListener, Failure> {
+    let failure = |error| Failure::transient("cannot listen on a local port").cause(error);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failure)?;
+    child_link::report(&ChildReport::Listening(listener.local_addr().map_err(failure)?));
+    Ok(listener)
+}
+
+/// Whether a parent must learn the outcome of the latest reload. An automatic one does not concern
+/// it, because that keeps the text.
+fn reports_to_parent(config: &Config, reloads: &Reloads) -> bool {
+    config.member.is_some() && reloads.cause() == ReloadCause::Requested
+}
+
+/// Refuses a reload that would move a fleet's endpoint.
+pub(super) fn endpoint_change_failure() -> Failure {
+    Failure::configuration(format!(
+        "a reload cannot change `http.listen` or `http.tls` in `{FLEET_FILE}`"
+    ))
+    .fix("restart pgoutbox, or undo that change")
 }
 
 /// Starts the export of the relay's OpenTelemetry spans, or returns `None` if it is not configured
@@ -335,6 +372,9 @@ async fn run_until_stop_or_reload(
                         successor = Some(ready);
                     }
                     Err(Refusal { failure, line, file_digest }) => {
+                        if reports_to_parent(config, reloads) {
+                            child_link::report(&ChildReport::ReloadRefused);
+                        }
                         reloads.record_refused(failure.clone(), line, file_digest);
                         metrics.reloads_refused.inc();
                         let fix = failure.known_fix().unwrap_or("");
@@ -369,7 +409,7 @@ async fn prepare_reload(
     let path = running.file.clone().unwrap_or_default();
     info!(file = %path.display(), "reloading the configuration");
     let file = match cause {
-        ReloadCause::Requested => ConfigFile::read(&path).map_err(Failure::from)?,
+        ReloadCause::Requested => ConfigFile::reread(&running).map_err(Failure::from)?,
         // The file may have an unfinished edit, which nobody has asked to apply.
         ReloadCause::Automatic => ConfigFile::as_applied(&running),
     };
@@ -403,8 +443,14 @@ async fn prepare_relay(
         let fix = "restart the relay; its name is used in metrics and database connections";
         return Err(Failure::configuration(message).fix(fix));
     }
+    let moves_endpoint =
+        config.http_listen != running.http_listen || config.http_tls != running.http_tls;
+    if running.member.is_some() && moves_endpoint {
+        return Err(endpoint_change_failure());
+    }
+    require_free_stream(running, &config)?;
 
-    let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
+    let certificate = load_certificate(&config)?;
     let backend = AnyBackend::new(&config, &lasting)?;
     let options = Options { is_reload: true, ..Options::default() };
     let mut next = Relay::new(config, backend, lasting, options)?;

@@ -1,5 +1,5 @@
 //! Turns Unix signals into requests to stop or reload the relay, which the service receives on a
-//! channel. A second stop signal exits the process immediately.
+//! channel. A second stop signal ends the process without draining.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -23,9 +23,28 @@ pub enum ControlRequest {
 /// Receives the requests in the order of their signals.
 pub type ControlReceiver = mpsc::Receiver<ControlRequest>;
 
+pub type ControlSender = mpsc::Sender<ControlRequest>;
+
+/// What a stop signal does if there has already been one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecondStop {
+    Exit,
+    /// It becomes a request like the first, for a process that must kill its children before it
+    /// exits.
+    Forward,
+}
+
+pub fn channel() -> (ControlSender, ControlReceiver) {
+    mpsc::channel(MAX_QUEUED_REQUESTS)
+}
+
 /// Starts a task that listens for signals. Without a configuration file there is nothing to reload,
 /// so SIGHUP has its traditional meaning, a closed terminal, and stops the relay.
-pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
+pub fn listen(
+    sender: ControlSender,
+    has_config_file: bool,
+    second_stop: SecondStop,
+) -> Result<(), Failure> {
     let subscribe = |kind| {
         signal(kind).map_err(|error| Failure::transient("cannot listen for signals").cause(error))
     };
@@ -33,7 +52,6 @@ pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
     let mut interrupt = subscribe(SignalKind::interrupt())?;
     let mut hangup = subscribe(SignalKind::hangup())?;
 
-    let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
     tokio::spawn(async move {
         let mut is_stopping = false;
         loop {
@@ -42,12 +60,12 @@ pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
                 _ = interrupt.recv() => ControlRequest::Stop,
                 _ = hangup.recv() => if has_config_file { ControlRequest::Reload } else { ControlRequest::Stop },
             };
-            if request == ControlRequest::Stop && is_stopping {
+            if request == ControlRequest::Stop && is_stopping && second_stop == SecondStop::Exit {
                 warn!("forced shutdown; unconfirmed events will be redelivered at the next start");
                 stderr::flush();
                 std::process::exit(1);
             }
-            if request == ControlRequest::Stop {
+            if request == ControlRequest::Stop && !is_stopping {
                 info!("shutting down; send the signal again to exit immediately");
                 is_stopping = true;
             }
@@ -58,5 +76,5 @@ pub fn listen(has_config_file: bool) -> Result<ControlReceiver, Failure> {
             }
         }
     });
-    Ok(receiver)
+    Ok(())
 }

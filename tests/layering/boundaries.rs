@@ -264,6 +264,13 @@ fn the_kafka_monitor_has_no_clock_and_no_lock() {
 }
 
 #[test]
+fn the_plan_of_a_fleet_has_no_clock_and_no_process() {
+    let examples = ["Instant::now()", "use std::process::Command;"];
+    enforce("service/supervisor/plan", nondeterminism, &examples);
+    enforce("service/supervisor/plan", shared_memory, &["parking_lot::Mutex"]);
+}
+
+#[test]
 fn the_resender_has_no_clock_and_no_sql() {
     enforce("postgres/jobs/resend/machine", nondeterminism, &["async fn f() {}", "Instant::now()"]);
     enforce("postgres/jobs/resend/machine", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);

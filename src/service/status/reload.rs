@@ -110,6 +110,11 @@ impl Reloads {
         self.state.borrow().status
     }
 
+    /// Returns why the latest attempt began.
+    pub fn cause(&self) -> ReloadCause {
+        self.state.borrow().cause
+    }
+
     /// Returns the latest attempt with its error. `caller_digest` is the digest of the client's
     /// copy of the file.
     pub fn report(&self, caller_digest: Option<&str>) -> ReloadReport {
