@@ -58,6 +58,7 @@ pub mod internals {
     pub mod metrics {
         pub use crate::primitives::metrics::families::{Family, families};
         pub use crate::primitives::metrics::{Metrics, SinkMetrics};
+        pub use crate::service::http::fleet::fleet_metrics_at_start;
         pub use crate::service::status::metrics_at_start;
     }
     pub mod outbox {

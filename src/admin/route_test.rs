@@ -39,8 +39,13 @@ pub struct FieldDifference {
 /// routing depends on an unavailable variable or file.
 pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
-        let sections =
-            ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
+        let sections = [
+            "routes",
+            "headers",
+            "on_unmatched",
+            "source.postgres.tables",
+            "source.postgres.messages",
+        ];
         // The tests never contact a schema registry, so its settings may remain unresolved. Each
         // string below is part of a setting's path, as `].schema.` is of those under
         // `routes[0].schema`.
@@ -53,7 +58,7 @@ pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
         ConfigError::invalid(value.location, format!("{}, and routing depends on it", value.reason))
     });
     match inspection.errors.into_iter().chain(unresolved).next() {
-        Some(error) => Err(error),
+        Some(error) => Err(error.in_files(&inspection.file_paths)),
         None => inspection.config.ok_or_else(|| {
             ConfigError::invalid(Default::default(), "the configuration is incomplete")
         }),

@@ -19,6 +19,9 @@ pub async fn read_stored_token(source: &SourceConfig) -> Result<Option<StoredTok
 
             let client = crate::cassandra::client::Client::connect(source).await?;
             let registry = Registry::new(&client, source);
+            if registry.group(&source.group).await?.is_none() {
+                return Ok(None);
+            }
             token::read(&registry, &registry.require_group(source).await?).await
         }
     }

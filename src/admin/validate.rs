@@ -4,7 +4,7 @@
 //! The input is an [`Inspection`], the result of parsing the file. The parser replaces each invalid
 //! or unresolved value with a *substitute*, which must not cause findings of its own.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::config::{Config, ConfigWarning, Inspection, Location, SinkConfig};
 use crate::net::tls::server_config;
@@ -16,7 +16,7 @@ use crate::sink::kafka::validate::{UNKNOWN_PROPERTY, invalid_settings};
 /// Returns the findings for `file`: errors in file order, then warnings, then the values that could
 /// not be checked.
 pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
-    let Inspection { config, errors, unresolved, locations } = inspection;
+    let Inspection { config, errors, unresolved, locations, file_paths } = inspection;
     let mut errors =
         Vec::from_iter(errors.iter().map(|it| (it.location, Failure::configuration(&it.message))));
     let parsed_without_errors = errors.is_empty();
@@ -41,18 +41,17 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
     }
 
     errors.sort_by_key(|(location, _)| *location);
-    let mut findings = Vec::from_iter(
-        errors
-            .iter()
-            .map(|(at, failure)| Finding::from_failure(format_location(file, *at), failure)),
-    );
+    let mut findings = Vec::from_iter(errors.iter().map(|(at, failure)| {
+        Finding::from_failure(format_location(file, file_paths, *at), failure)
+    }));
 
     if let Some(config) = config {
         // The tables and their columns are unknown without a database.
         let known_columns = &[];
         findings.extend(warnings(config, known_columns));
         // A substitute in a route would cause false warnings.
-        if parsed_without_errors && unresolved.iter().all(|it| !it.path.starts_with("routes")) {
+        let affects_routes = |path: &str| path.starts_with("routes") || path.starts_with("headers");
+        if parsed_without_errors && unresolved.iter().all(|it| !affects_routes(&it.path)) {
             let known_shapes = &[];
             findings.extend(super::check::check_routes(config, known_shapes));
         }
@@ -60,7 +59,7 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
 
     findings.extend(unresolved.iter().map(|value| {
         Finding::ok(
-            format_location(file, value.location),
+            format_location(file, file_paths, value.location),
             format!("`{}` is not checked: {}", value.path, value.reason),
         )
     }));
@@ -98,15 +97,20 @@ fn certificate_error(config: &Config) -> Option<(String, Failure)> {
 /// if they are known.
 pub fn warnings(config: &Config, columns: &[&str]) -> Vec<Finding> {
     let file = config.file.as_deref().unwrap_or(Path::new("configuration"));
+    let file_paths = config.file_paths();
     let finding = |warning: ConfigWarning| {
-        Finding::warning(format_location(file, warning.location), warning.message).fix(warning.fix)
+        Finding::warning(format_location(file, &file_paths, warning.location), warning.message)
+            .fix(warning.fix)
     };
     config.warnings(columns).into_iter().map(finding).collect()
 }
 
 /// Formats a location as `file:line:column`, or as the file alone for line 0, which means that the
-/// line is unknown.
-fn format_location(file: &Path, Location { line, column }: Location) -> String {
+/// line is unknown. The file is `own_file`, unless the location is in another of `file_paths`.
+fn format_location(own_file: &Path, file_paths: &[PathBuf], location: Location) -> String {
+    let Location { file, line, column } = location;
+    let shared_file = file_paths.get(file).filter(|_| !location.is_in_own_file());
+    let file = shared_file.map_or(own_file, PathBuf::as_path);
     if line == 0 {
         file.display().to_string()
     } else {

@@ -5,6 +5,7 @@
 
 mod idle;
 mod member;
+mod retire;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,10 +33,13 @@ In a directory of relays, stops the relay first, and keeps it stopped. Remove it
 
 Without --force, fails if the slot or group is in use or events are undelivered. Safe to run more than once.
 With --idle, a running relay is accepted, but new or undelivered events are not, even with --force. It needs PostgreSQL.
+With --retire, the application may continue to write: the running relay delivers what is committed by now, and is then
+dropped. Another running relay must read the same tables, and only that one delivers the later events. It needs PostgreSQL.
 
 Examples:
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop --dry-run
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop
+  pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop --retire    # remove one of two relays
   pgoutbox drop -c orders.yaml --slot old_orders    # remove another relay from the same database
   pgoutbox drop --trial --url postgres://me@db/shop --slot pgoutbox    # remove the relay of `run --url --poll`";
 
@@ -58,6 +62,19 @@ pub(super) struct DropArgs {
     /// Disconnect a running relay and discard undelivered events
     #[arg(long)]
     force: bool,
+    /// Wait for the events committed so far, and leave later ones to another relay of the same
+    /// tables
+    #[arg(long, conflicts_with_all = ["slot", "trial", "force", "idle"])]
+    retire: bool,
+    /// With `--retire`: fail if those events are not delivered within this time
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "1m",
+        value_parser = duration,
+        requires = "retire"
+    )]
+    timeout: Duration,
     /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -76,7 +93,13 @@ pub(super) struct DropArgs {
     yes: bool,
 }
 
-pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
+pub(super) fn run(mut arguments: DropArgs) -> Result<ExitCode, Failure> {
+    if arguments.retire {
+        let config = arguments.config.load_postgres("drop --retire")?;
+        arguments.config.reject_shard_option("drop")?;
+        arguments.force = retire::hand_over(&config, arguments.url.clone(), arguments.timeout)?;
+    }
+
     if let Some(period) = arguments.idle {
         let config = arguments.config.load_postgres("drop --idle")?;
         arguments.config.reject_shard_option("drop")?;
@@ -106,7 +129,7 @@ pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
 impl DropArgs {
     /// Removes the configured relay, or the relay that `--slot` names.
     async fn drop_relay(self, config: &Config) -> Result<(), Failure> {
-        let Self { url, slot, force, dry_run, yes, config: config_args, trial: _, idle: _ } = self;
+        let Self { url, slot, force, dry_run, yes, config: config_args, .. } = self;
         let options = || DropOptions { url: url.clone(), slot: slot.clone(), force, trial: None };
         let skip_countdown = yes || dry_run;
         match &config.source {

@@ -19,6 +19,7 @@ use crate::admin::verify::migration::{
 };
 use crate::admin::verify::{EarlierDestination, ElsewhereResult, VerifyExample, VerifyReport};
 use crate::report::cleaning::{CleaningReport, KeepReason, UndeletedRows};
+use crate::service::fleet_status::FleetStatus;
 use crate::service::status::{ReloadReport, StatusSnapshot};
 
 const TIME: &str = "2026-01-02T03:04:05Z";
@@ -29,6 +30,7 @@ fn conditional_fields_match_the_list() {
         ("/reload ", json!(ReloadReport::default())),
         ("/status ", json!(status())),
         ("clean ", json!({"tables": [cleaning_report()]})),
+        ("directory /status ", json!(fleet_status())),
         ("status ", super::status::set::populated_json()),
         ("tail ", super::tail::event::populated_json()),
         ("trace ", json!({"events": [traced_event()]})),
@@ -89,6 +91,7 @@ fn monitor() -> Value {
         "incomplete_keys": [{"table": "", "cause": "failed", "description": ""}],
         "is_forecast_pending": true,
         "is_lag_lower_bound": true,
+        "is_login_refused": true,
         "is_preview": true,
         "is_synchronous": true,
         "receipts": {"exemptions": [{"cause": "failover", "since": TIME, "until": TIME}]},
@@ -101,6 +104,18 @@ fn monitor() -> Value {
         "unread": {},
         "walsender": {"busy_seconds": 1},
     })
+}
+
+fn fleet_status() -> FleetStatus {
+    let problem = json!({"severity": "info", "cause": ""});
+    let relay = json!({
+        "name": "", "state": "running", "restarts": 0, "is_file_refused": false, "problem": problem,
+    });
+    let status = json!({
+        "fleet": true, "version": "", "directory": "", "scan": {"started": 1, "settled": 1},
+        "problem": problem, "relays": [relay],
+    });
+    serde_json::from_value(status).unwrap()
 }
 
 fn cleaning_report() -> CleaningReport {

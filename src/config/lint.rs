@@ -57,6 +57,8 @@ impl Config {
         warnings.extend(mistakes);
         warnings.extend(shadowing::warnings(&self.routes));
         warnings.sort_by_key(|warning| warning.location);
+        // Every route has a copy of each top-level header.
+        warnings.dedup_by(|a, b| a.location == b.location && a.message == b.message);
         warnings.extend(self.unstable_keys_warning());
         warnings
     }

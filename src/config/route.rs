@@ -281,8 +281,10 @@ fn parse_route_list(
     let mut catch_all_location = None;
     for item in field.list()? {
         if let Some(Location { line, .. }) = catch_all_location {
-            let requirement =
-                format!("is unreachable: the route on line {line} matches every event");
+            let requirement = format!(
+                "is unreachable: the route on line {line} matches every event; to send an event to \
+                 both destinations, add a second relay (see docs/many-relays.md)"
+            );
             item.fail_or_record(item.invalid(&requirement))?;
         }
         let errors_before = item.recorded_error_count();
@@ -417,7 +419,7 @@ fn parse_drop_route(
 fn find_sink_index(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError> {
     if field.is_list() {
         let message = "a route can have only one sink: to deliver to another, run a second relay with its \
-             own slot";
+             own slot (see docs/many-relays.md)";
         return Err(ConfigError::invalid(field.location, message));
     }
     let name = field.text()?;

@@ -330,7 +330,7 @@ fn common_mistakes_are_reported_with_their_location_and_a_correction() {
     tests/wrong/refused.yaml:9:14: unknown value of `routes[0].refused` `parked`, did you mean `park`?
     tests/wrong/refused_with_dead_letter.yaml:10:5: `dead_letter` conflicts with `refused: drop`: remove one of them
     tests/wrong/retention_with_policy.yaml:8:9: `retention` deletes rows, so `on_delete` must be `ignore`
-    tests/wrong/route_never_reached.yaml:10:5: `routes[1]` is unreachable: the route on line 9 matches every event
+    tests/wrong/route_never_reached.yaml:10:5: `routes[1]` is unreachable: the route on line 9 matches every event; to send an event to both destinations, add a second relay (see docs/many-relays.md)
     tests/wrong/routes_missing.yaml:1:1: `routes` is missing: it is required to assign events to sinks
     tests/wrong/sink_misspelled.yaml:11:11: unknown sink `event`, did you mean `events`?
     tests/wrong/size.yaml:5:21: `source.postgres.window.bytes` must be a size, as in `8MiB` or `16MB`
@@ -388,7 +388,7 @@ fn an_invalid_file_gets_one_error_with_its_location() {
         (config_text("", "delivery: {}\n"), "4:1: `delivery` is not supported yet"),
         (
             routes("  - sink: [events, tasks]"),
-            "8:11: a route can have only one sink: to deliver to another, run a second relay with its own slot",
+            "8:11: a route can have only one sink: to deliver to another, run a second relay with its own slot (see docs/many-relays.md)",
         ),
         (
             config_text(SLOT_LINE, "sinks: {e: {kafka: {brokers: h:1, delivery: exactly_once}}}\n"),

@@ -10,7 +10,7 @@
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
-//! | `conninfo`, `settings` | Parse a connection string, and validate it as [`Settings`] |
+//! | `settings` | Validates a connection string as [`Settings`] |
 //! | `defaults` | Fills in omitted parameters from libpq's environment variables and files |
 //! | `passfile`, `password` | Read `~/.pgpass`, and fetch the current password before each connection |
 //! | `servers`, `required_role` | Choose among the listed servers, by the role that `target_session_attrs` requires |
@@ -32,7 +32,6 @@
 //! | `remedy` | Words a finding's fix for that platform |
 //! | `fuzz` | Provides the fuzz targets for connection strings and libpq's files |
 
-mod conninfo;
 mod defaults;
 mod required_role;
 mod history;
@@ -62,6 +61,8 @@ mod renewed;
 pub mod functions;
 #[cfg(feature = "internals")]
 pub mod fuzz;
+#[cfg(test)]
+mod tests;
 
 pub use connect::connect;
 pub use dial::dial;

@@ -417,7 +417,8 @@ async fn prepare_reload(
     // The command line's `--shard` still applies.
     let config = file.parse(running.shard_flag).map_err(|error| {
         // Line 0 means that the mistake is not at one position in the file.
-        let line = (error.location.line > 0).then_some(error.location.line);
+        let line = (error.location.line > 0 && error.location.is_in_own_file())
+            .then_some(error.location.line);
         Refusal { failure: error.into(), line, file_digest: Some(file.digest()) }
     })?;
     Box::pin(prepare_relay(config, file.digest(), &running, current_address, lasting))

@@ -17,7 +17,7 @@ const PROCESS_STATICS: [(&str, &str); 10] = [
     // A process has one standard error.
     ("primitives/stderr", "QUEUE"),
     // This is the command line's `-c FILE`, which any message may quote.
-    ("primitives/advice", "FILE_OPTION"),
+    ("primitives/advice", "SELECTION"),
     // This lists the metrics for the tests of the documentation, and is not in a release.
     ("primitives/metrics/families", "REGISTERED_FAMILIES"),
     // This caches the system's CAs, which no configuration affects.

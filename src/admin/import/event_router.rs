@@ -247,9 +247,7 @@ fn no_router_error(connector: &DebeziumConnector) -> ConfigError {
     );
     match transforms {
         Some(transforms) => transforms.invalid(&why),
-        None => {
-            ConfigError::invalid(Location { line: 1, column: 1 }, format!("`transforms` {why}"))
-        }
+        None => ConfigError::invalid(Location::new(1, 1), format!("`transforms` {why}")),
     }
 }
 

@@ -120,7 +120,7 @@ impl FileContents {
         self.count_towards_limits(1)?;
         if self.depth >= MAX_DEPTH {
             let message = format!("text is embedded more than {MAX_DEPTH} levels deep");
-            self.unreadable.push(ConfigError::invalid(Location { line, column: 1 }, message));
+            self.unreadable.push(ConfigError::invalid(Location::new(line, 1), message));
             return Ok(());
         }
 
@@ -160,7 +160,7 @@ impl FileContents {
 }
 
 /// The location of an error about the whole file, or of an option that does not come from the file.
-pub(super) const NO_LOCATION: Location = Location { line: 0, column: 0 };
+pub(super) const NO_LOCATION: Location = Location::new(0, 0);
 
 /// Whether the first line is a key, a list item, or the start of a document or of a Helm template.
 fn is_yaml(first: &str) -> bool {

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use super::conninfo::Pairs;
+use crate::config::conninfo::Pairs;
 use crate::config::text;
 use crate::primitives::failure::Failure;
 

@@ -8,9 +8,10 @@ use std::slice;
 
 use tokio::time::Instant;
 
-use super::conninfo::url::is_known_parameter;
 use super::settings::Settings;
-use super::{conninfo, defaults, passfile};
+use super::{defaults, passfile};
+use crate::config::conninfo;
+use crate::config::conninfo::url::is_known_parameter;
 use crate::primitives::failure::Failure;
 
 /// Fuzzes the parser with each line of `bytes`, first as a connection string and then as the

@@ -16,13 +16,12 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::defaults;
 use super::required_role::RequiredRole;
-use super::{conninfo, defaults};
-use crate::config::{Config, PasswordSource, PostgresConfig, Secret, SourceMode};
+use crate::config::{Config, PasswordSource, PostgresConfig, Secret, SourceMode, conninfo};
 use crate::primitives::failure::Failure;
 pub use auth::{AuthMethod, AuthMethods};
 pub use keepalive::Keepalive;
-pub(super) use keys::is_libpq_key;
 pub use ssl::{ClientIdentity, Encryption, SslMode, TlsVersion};
 use warnings::Warnings;
 
@@ -344,14 +343,17 @@ mod tests {
             keys.sort_unstable();
             keys
         };
-        assert_eq!(keys_documented_as("yes"), sorted(keys::HONORED.split_whitespace().collect()));
+        assert_eq!(
+            keys_documented_as("yes"),
+            sorted(conninfo::keys::HONORED.split_whitespace().collect())
+        );
         assert_eq!(
             keys_documented_as("no effect"),
-            sorted(keys::HARMLESS.map(|(key, _)| key).to_vec())
+            sorted(conninfo::keys::HARMLESS.map(|(key, _)| key).to_vec())
         );
         assert_eq!(
             keys_documented_as("not supported"),
-            sorted(keys::UNSUPPORTED.split_whitespace().collect())
+            sorted(conninfo::keys::UNSUPPORTED.split_whitespace().collect())
         );
         for key in keys_documented_as("not supported") {
             assert_rejected(&format!("host=h user=u {key}=hush"), "is not supported");

@@ -34,7 +34,7 @@ pub struct SlotReport {
     #[serde(flatten)]
     pub lag: LagReport,
     /// Whether the latest sample failed because the server refused the role or its password.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_login_refused: bool,
     /// Whether the lag in seconds is only a lower bound, because the oldest unconfirmed WAL
     /// predates the samples.

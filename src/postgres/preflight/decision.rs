@@ -41,7 +41,11 @@ pub async fn decide_start(
             SourceMode::Wal => Failure::fixable(format!(
                 "slot `{name}` does not exist and was never created"
             ))
-            .fix(format!("create it with `{INIT} --url ADMIN`, or start with `{RUN} --init`")),
+            .fix(if crate::primitives::advice::is_for_fleet_member() {
+                format!("create it with `{INIT} --url ADMIN`")
+            } else {
+                format!("create it with `{INIT} --url ADMIN`, or start with `{RUN} --init`")
+            }),
             SourceMode::Table => Failure::fixable(format!(
                 "`pgoutbox.relay` has no stored position for relay `{name}`"
             ))

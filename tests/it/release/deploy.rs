@@ -35,5 +35,6 @@ fn metric_families() -> Vec<Family> {
     // `families` lists only the metrics that have been registered. `metrics_at_start` renders those
     // of a relay that has just started, which registers all of them as a side effect.
     metrics::metrics_at_start();
+    metrics::fleet_metrics_at_start();
     metrics::families()
 }

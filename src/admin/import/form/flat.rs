@@ -99,7 +99,7 @@ fn parse_variables(text: &str, line: u32) -> Vec<Scalar> {
         LazyLock::new(|| static_regex(r"^[ \t]*(?:export +|ENV +)?([A-Z][A-Z0-9_]*)=(.*)$"));
     let variable = |(line, text)| {
         let (_, [name, value]) = LINE.captures(text)?.extract();
-        let location = Location { line, column: 1 };
+        let location = Location::new(line, 1);
         Some(Scalar { path: name.to_owned(), text: unquoted(value.trim()), location })
     };
     (line..).zip(text.lines()).filter_map(variable).collect()

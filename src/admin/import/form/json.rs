@@ -85,7 +85,7 @@ fn to_standard_json(text: &str) -> String {
 /// to the whole file.
 fn syntax_error(error: &serde_json::Error, line: u32) -> ConfigError {
     let number = |number| u32::try_from(number).unwrap_or(u32::MAX);
-    let location = Location { line: number(error.line()), column: number(error.column()) };
+    let location = Location::new(number(error.line()), number(error.column()));
     let message = error.to_string();
     let reason = message.split(" at line ").next().unwrap_or_default();
     ConfigError::invalid(location, format!("not valid JSON: {reason}")).shifted_to_line(line)

@@ -19,6 +19,7 @@ pub(super) fn is_properties(first_line: &str) -> bool {
 /// key. An entry with an invalid escape is an error.
 pub(super) fn parse(text: &str, line: u32) -> Vec<Result<Scalar, ConfigError>> {
     let location = |number: usize| Location {
+        file: 0,
         line: line.saturating_add(u32::try_from(number.saturating_sub(1)).unwrap_or(u32::MAX)),
         column: 1,
     };
@@ -72,7 +73,7 @@ mod tests {
     #[test]
     fn an_entry_has_its_line_in_the_file() {
         let [_, slot] = &*entries("x=1\nslot.name = orders", 10) else { panic!("two") };
-        assert_eq!(slot.location, Location { line: 11, column: 1 });
+        assert_eq!(slot.location, Location::new(11, 1));
     }
 
     #[test]

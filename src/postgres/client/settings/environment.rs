@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::postgres::client::conninfo::Pairs;
+use crate::config::conninfo::Pairs;
 use crate::postgres::client::defaults;
 use crate::primitives::failure::Failure;
 

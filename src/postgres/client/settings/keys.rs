@@ -2,44 +2,9 @@
 //! accepted because it changes nothing, or rejected. A setting that would matter is thus never
 //! ignored silently.
 
+use crate::config::conninfo::keys::{HARMLESS, HONORED, is_libpq_key, list_contains};
 use crate::config::most_similar;
 use crate::primitives::failure::Failure;
-
-/// The keys that the relay implements, separated by whitespace.
-pub(super) const HONORED: &str = "\
-    host port user password dbname connect_timeout application_name options \
-    sslmode sslrootcert sslcrl sslcrldir sslcert sslkey sslpassword sslcertmode sslsni \
-    ssl_min_protocol_version ssl_max_protocol_version sslnegotiation channel_binding require_auth \
-    target_session_attrs keepalives keepalives_idle keepalives_interval keepalives_count \
-    tcp_user_timeout passfile service servicefile";
-
-/// The keys that have no effect, each with the values that are accepted because the relay behaves
-/// that way anyway. An empty list accepts any value.
-pub(super) const HARMLESS: [(&str, &[&str]); 10] = [
-    ("client_encoding", &["UTF8", "UTF-8", "unicode", "auto"]),
-    ("fallback_application_name", &[]),
-    ("gssdelegation", &[]),
-    ("gssencmode", &["disable", "prefer"]),
-    ("gsslib", &[]),
-    ("krbsrvname", &[]),
-    ("load_balance_hosts", &["disable"]),
-    ("max_protocol_version", &["3.0", "3.2", "latest"]),
-    ("min_protocol_version", &["3.0"]),
-    ("sslcompression", &[]),
-];
-
-/// The libpq keys that the relay rejects. They are listed so that the error calls them unsupported
-/// instead of unknown.
-pub(super) const UNSUPPORTED: &str = "\
-    hostaddr oauth_ca_file oauth_client_id oauth_client_secret oauth_issuer oauth_scope \
-    replication requirepeer scram_client_key scram_server_key sslkeylogfile";
-
-/// Whether libpq knows `key`.
-pub(in crate::postgres::client) fn is_libpq_key(key: &str) -> bool {
-    list_contains(HONORED, key)
-        || list_contains(UNSUPPORTED, key)
-        || HARMLESS.iter().any(|(harmless_key, _)| *harmless_key == key)
-}
 
 /// Fails if `key` is unknown, or if the relay cannot honor its `value`. As in libpq, an empty value
 /// counts as unset.
@@ -62,10 +27,6 @@ pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
         Some((_, values)) => format!("`{key}` is supported only as {}", values.join(", ")),
     };
     Err(Failure::configuration(message).fix("remove it from the connection string"))
-}
-
-fn list_contains(keys: &str, key: &str) -> bool {
-    keys.split_whitespace().any(|it| it == key)
 }
 
 /// Builds the failure for an unknown key, which may be a stray part of a password. The message

@@ -87,15 +87,21 @@ impl Browser {
     /// Asserts that no tab scrolls sideways on a phone or a laptop, and that the Overview needs no
     /// scrolling at all on the laptop, where it ends. `state` names the situation in a failure.
     pub(crate) async fn assert_layout_fits(&mut self, state: &str) {
+        // The overview of a directory of relays has no tabs.
+        let has_tabs = self.text("nav").await.is_some();
         for screen in [Screen::PHONE, Screen::LAPTOP] {
             self.resize(screen).await;
-            for tab in TABS {
-                self.show_tab(tab).await;
-                self.assert_no_sideways_scrolling(&format!("{state}, {tab}")).await;
+            if has_tabs {
+                for tab in TABS {
+                    self.show_tab(tab).await;
+                    self.assert_no_sideways_scrolling(&format!("{state}, {tab}")).await;
+                }
+                self.show_tab("overview").await;
+            } else {
+                self.assert_no_sideways_scrolling(state).await;
             }
         }
 
-        self.show_tab("overview").await;
         let height = self.evaluate("document.documentElement.scrollHeight").await;
         let text = self.wait_for("body", &[]).await;
         assert_eq!(height, Screen::LAPTOP.height, "{state}: the Overview is too tall:\n{text}");

@@ -1,9 +1,9 @@
 //! Translates a JDBC URL into libpq's keys and values. Each parameter keeps the meaning that it has
 //! in the pgjdbc driver.
 
+use super::keys::is_libpq_key;
 use super::url::{self, Url};
 use super::{ConninfoError, Pairs, effective_value, take_value};
-use crate::postgres::client::settings::is_libpq_key;
 
 /// Each entry has pgjdbc's name of a parameter, and then libpq's.
 const RENAMED: [(&str, &str); 7] = [

@@ -1,9 +1,9 @@
 //! Parses libpq's URL form of a connection string, `postgres://user@host/db?key=value`. The parsers
 //! for other drivers' formats reuse its parts.
 
+use super::keys::is_libpq_key;
 use super::{ConninfoError, Pairs, prisma};
 use crate::config::percent_decode;
-use crate::postgres::client::settings::is_libpq_key;
 
 /// A URL without its scheme.
 pub(super) struct Url<'a> {
@@ -57,7 +57,7 @@ pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
 }
 
 /// Returns whether `key` is a known query parameter of a `postgres://` URL.
-pub(in crate::postgres::client) fn is_known_parameter(key: &str) -> bool {
+pub(crate) fn is_known_parameter(key: &str) -> bool {
     is_libpq_key(key) || key == "ssl" || prisma::is_parameter(key)
 }
 

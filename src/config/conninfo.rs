@@ -5,30 +5,28 @@
 //! could be part of a password, because a password with an unescaped `/`, `@` or space ends up in
 //! other parts of the string.
 //!
-//! The submodules `url` and `keywords` parse libpq's URL and `key=value` forms. The others are
-//! named after their drivers.
+//! The submodules `url` and `keywords` parse libpq's URL and `key=value` forms. `keys` lists
+//! its keys. The others are named after their drivers.
 
+pub(crate) mod keys;
 mod keywords;
 mod prisma;
-pub(super) mod url;
+pub(crate) mod url;
 mod jdbc;
 mod npgsql;
 mod sqlalchemy;
 
-#[cfg(test)]
-mod tests;
-
-use super::settings::is_libpq_key;
-use crate::config::PercentError;
+use self::keys::is_libpq_key;
+use super::PercentError;
 
 /// Connection parameters as libpq keys with their values. A later pair overrides an earlier one
 /// with the same key, and so has the *effective* value.
-pub(super) type Pairs = Vec<(String, String)>;
+pub(crate) type Pairs = Vec<(String, String)>;
 
 /// Why a connection string is invalid. The message never contains a part of the string that may be
 /// secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ConninfoError {
+pub(crate) enum ConninfoError {
     #[error(transparent)]
     Percent(#[from] PercentError),
     #[error(
@@ -67,7 +65,7 @@ pub(super) enum ConninfoError {
 }
 
 /// Detects the format of the connection string `text`, and parses it.
-pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
+pub(crate) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     if let Some(rest) = text.strip_prefix("jdbc:postgresql:") {
         return jdbc::parse_pairs(rest);
     }
@@ -88,7 +86,7 @@ pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
 /// Returns the first key that libpq does not know, for use in an error message. Returns `None` if
 /// all keys are known, or if the unknown one may really be the rest of a password that contains an
 /// unescaped separator.
-pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
+pub(crate) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
     let index = pairs.iter().position(|(key, _)| !is_libpq_key(key))?;
     let (before, [(key, _), ..]) = pairs.split_at(index) else { return None };
     let follows_secret = before.last().is_some_and(|(key, _)| is_secret(key));
@@ -123,7 +121,7 @@ fn looks_like_parameter_name(text: &str) -> bool {
 }
 
 /// Returns the last value of `key`, which overrides any earlier ones.
-fn effective_value<'a>(pairs: &'a [(String, String)], key: &str) -> Option<&'a str> {
+pub(super) fn effective_value<'a>(pairs: &'a [(String, String)], key: &str) -> Option<&'a str> {
     pairs.iter().rfind(|(known, _)| known == key).map(|(_, value)| value.as_str())
 }
 

@@ -2,8 +2,9 @@
 //!
 //! The word `hush` stands for a secret, which must never appear in an error.
 
-use super::*;
-use crate::postgres::client::Settings;
+use super::Settings;
+use crate::config::PercentError;
+use crate::config::conninfo::{ConninfoError, parse_pairs};
 
 #[track_caller]
 fn assert_parses_to(text: &str, expected: &[(&str, &str)]) {

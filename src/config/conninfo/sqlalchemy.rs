@@ -1,9 +1,9 @@
 //! Translates a SQLAlchemy URL, which starts with `postgresql+DRIVER://`, into libpq's keys and
 //! values.
 
+use super::keys::is_libpq_key;
 use super::url::{self, Url};
 use super::{ConninfoError, Pairs};
-use crate::postgres::client::settings::is_libpq_key;
 
 /// These parameters only tune the Python drivers asyncpg and psycopg.
 const IGNORED: [&str; 4] = [
