@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 
 use super::{Config, SinkConfig};
 
-/// The private memory of an idle relay, rounded up.
-const IDLE_BYTES: u64 = 8 << 20;
+/// The private memory of a relay that is busy with a tiny window, rounded up.
+const BASE_BYTES: u64 = 14 << 20;
 
 /// Returns the memory of a relay whose window is full.
 pub(super) fn predicted_bytes(config: &Config) -> u64 {
     let has_kafka = config.sinks.iter().any(|(_, sink)| matches!(sink, SinkConfig::Kafka(_)));
-    // Kafka's client keeps its own copy of each event.
-    let copies = if has_kafka { 2 } else { 1 };
-    IDLE_BYTES + copies * config.source.limits().window_bytes as u64
+    // Events that are being parked take about three times their size, and Kafka's client keeps
+    // another copy.
+    let copies = if has_kafka { 4 } else { 3 };
+    BASE_BYTES + copies * config.source.limits().window_bytes as u64
 }
 
 /// Returns the lowest memory limit, in bytes, of the process's cgroup and those above it. `root` is

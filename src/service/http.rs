@@ -56,6 +56,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
@@ -137,10 +138,11 @@ impl Responder {
         request: Request<Incoming>,
         peer: IpAddr,
     ) -> Result<Response<Full<Bytes>>, Infallible> {
-        let mut response = match self {
-            Self::Relay(endpoint) => Box::pin(respond(request, peer, endpoint)).await,
-            Self::Fleet(endpoint) => Box::pin(fleet::respond(request, endpoint)).await,
+        let response: BoxFuture<'_, _> = match self {
+            Self::Relay(endpoint) => Box::pin(respond(request, peer, endpoint)),
+            Self::Fleet(endpoint) => Box::pin(fleet::respond(request, endpoint)),
         };
+        let mut response = response.await;
         for (name, value) in SECURITY_HEADERS {
             // A forwarded response already has these headers, which must not be repeated.
             response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -87,7 +87,7 @@ impl DropPlan {
                 && !is_trial
                 && is_running(&self.session, relay).await?
             {
-                running.push((relay, &state.registry));
+                running.push((relay, &*state.registry));
             }
         }
         Ok(running)

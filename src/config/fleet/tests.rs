@@ -170,14 +170,14 @@ fn both_files_with_one_slot_conflict_and_a_reload_cannot_move_to_it() {
 }
 
 #[test]
-fn the_memory_estimate_counts_a_window_twice_with_kafka() {
+fn the_memory_estimate_counts_a_window_once_more_with_kafka() {
     let webhook = "name: b\nsource: {postgres: {url: x, slot: b, window: {bytes: 1MiB}}}\n\
                    sinks: {hook: {http: {url: 'http://127.0.0.1'}}}";
     let kafka = tenant("a", "a");
     let files = [BASE, ("a.yaml", kafka.as_str()), ("b.yaml", webhook), ("c.yaml", "broken")];
     let fleet = FleetDirectory::read(directory_with(&files).path()).unwrap();
-    let expected = ((8 + 2 * 16) + (8 + 1)) << 20;
+    let expected = ((14 + 4 * 16) + (14 + 3)) << 20;
     assert_eq!(fleet.predicted_memory_bytes(), expected);
     assert_eq!(fleet.memory_warning_for(expected), None);
-    assert!(fleet.memory_warning_for(expected - 1).unwrap().cause.contains("49MiB"));
+    assert!(fleet.memory_warning_for(expected - 1).unwrap().cause.contains("95MiB"));
 }
