@@ -9,9 +9,9 @@ use clap::{Args, Subcommand};
 use super::screen::{print, print_line};
 use super::token::TokenSource;
 use super::{ConfigArgs, endpoint, output_failure, runtime};
-use crate::config::Config;
+use crate::config::{Config, FleetConfig};
 use crate::primitives::failure::Failure;
-use crate::service::alert;
+use crate::service::alert::{self, ReceiverResults};
 use crate::service::status::{AlertStatus, AlertsResponse};
 
 const EXAMPLES: &str = "\
@@ -60,7 +60,13 @@ pub(super) fn run(arguments: AlertsArgs) -> Result<ExitCode, Failure> {
             print_rules(&rules, unknown_states_reason, json).map_err(output_failure)?;
             Ok(ExitCode::SUCCESS)
         }
-        AlertsCommand::Test { config } => send_test_alert(&config.load()?),
+        AlertsCommand::Test { config } => {
+            if let Some(directory) = config.directory() {
+                let fleet = FleetConfig::load(directory)?;
+                return print_test_results(runtime()?.block_on(alert::send_fleet_test(&fleet)));
+            }
+            print_test_results(runtime()?.block_on(alert::send_test(&config.load()?)))
+        }
     }
 }
 
@@ -113,14 +119,12 @@ fn print_rules(
     }
 }
 
-/// Sends a test alert to every receiver and prints each result. The exit code is a failure unless
-/// all accept it.
-fn send_test_alert(config: &Config) -> Result<ExitCode, Failure> {
-    if config.alerts.receivers.is_empty() {
+/// Prints each receiver's result. The exit code is a failure unless all have accepted the alert.
+fn print_test_results(results: ReceiverResults<'_>) -> Result<ExitCode, Failure> {
+    if results.is_empty() {
         return Err(Failure::configuration("no alert receiver is configured")
             .fix("configure an Alertmanager: `alerts: {alertmanager: http://…:9093}`"));
     }
-    let results = runtime()?.block_on(alert::send_test(config));
     let mut code = ExitCode::SUCCESS;
     for (receiver, result) in results {
         let receiver = format!("{} at {}", receiver.kind.name(), receiver.address);

@@ -168,9 +168,9 @@ impl DropArgs {
         }
 
         let outcome = Box::pin(plan_and_apply(config, options(), dry_run)).await;
-        match (&outcome, member) {
-            (Ok(()), Some(member)) if !dry_run => member::advise_removal(member),
-            (Err(_), Some(_)) if running.is_some() => member::advise_restart(),
+        match (&outcome, member, &running) {
+            (Ok(()), Some(member), _) if !dry_run => member::advise_removal(member),
+            (Err(_), _, Some(running)) => Box::pin(running.start_again()).await,
             _ => {}
         }
         outcome

@@ -89,6 +89,7 @@ fn monitor() -> Value {
         "holding": [{"age_seconds": 1}],
         "inbox_duplicates": 1,
         "incomplete_keys": [{"table": "", "cause": "failed", "description": ""}],
+        "is_error_from_database": true,
         "is_forecast_pending": true,
         "is_lag_lower_bound": true,
         "is_login_refused": true,

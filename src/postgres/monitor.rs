@@ -344,6 +344,7 @@ impl Monitor {
             self.reports.send_modify(|report| {
                 report.lag.failure = Some(failure.to_string());
                 report.is_login_refused = is_login_refused(&failure);
+                report.is_error_from_database = is_error_from_database(&failure);
             });
             // The backoff ends early if the relay's state changes. That suggests that the server is
             // back, and the other instances then need this instance's entry.
@@ -716,6 +717,20 @@ async fn renew_until_tick(
     }
 }
 
+/// Whether the server has answered with an error that does not mean that the database is away.
+fn is_error_from_database(failure: &Failure) -> bool {
+    let absences = [
+        SqlState::ADMIN_SHUTDOWN,
+        SqlState::CRASH_SHUTDOWN,
+        SqlState::CANNOT_CONNECT_NOW,
+        SqlState::CONNECTION_FAILURE,
+        SqlState::DATABASE_DROPPED,
+        SqlState::INVALID_CATALOG_NAME,
+    ];
+    let mut failures = [Some(failure), failure.failure_behind()].into_iter().flatten();
+    failures.any(|it| it.error_code().is_some() && !it.is_any(&absences))
+}
+
 /// Whether the server has refused the role or its password. A password that may be rotating is
 /// reported as a transient failure, with the refusal as its cause.
 fn is_login_refused(failure: &Failure) -> bool {
@@ -727,6 +742,14 @@ fn is_login_refused(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_absent_database_is_no_error_from_the_database() {
+        assert!(!is_error_from_database(&Failure::transient("timed out")));
+        for (code, expected) in [("3D000", false), ("57P03", false), ("42501", true)] {
+            assert_eq!(is_error_from_database(&Failure::fixable("no").code(code)), expected);
+        }
+    }
 
     /// Samples these values of `wal_status` five seconds apart, and returns how many of them are
     /// logged.

@@ -26,7 +26,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{error, info, warn};
 
 use super::status::{AlertStatus, History, Moment, Readings, Status};
-use crate::config::{AlertMetric, Config, ReceiverConfig, Severity};
+use crate::config::{AlertMetric, Config, FleetConfig, ReceiverConfig, Severity};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::sabotage;
@@ -199,34 +199,53 @@ fn record_in_journal(
     }
 }
 
+/// Each receiver, and whether it has accepted a test alert.
+pub type ReceiverResults<'a> = Vec<(&'a ReceiverConfig, Result<(), Failure>)>;
+
+const TEST_ALERT: &str = "PgoutboxTest";
+
 /// Sends a test alert to every receiver of `config`, first firing and then resolved.
-pub async fn send_test(config: &Config) -> Vec<(&ReceiverConfig, Result<(), Failure>)> {
-    let origin = AlertOrigin::of(config);
-    let firing = test_alert(config);
+pub async fn send_test(config: &Config) -> ReceiverResults<'_> {
+    let labels = rule::common_labels(config, TEST_ALERT, Severity::Info);
+    let firing = test_alert(&format!("relay `{}`", config.name), labels);
+    fire_and_resolve(&AlertOrigin::of(config), &config.alerts.receivers, &firing).await
+}
+
+/// Does the same as [`send_test`] for the receivers of a fleet's supervisor.
+pub async fn send_fleet_test(config: &FleetConfig) -> ReceiverResults<'_> {
+    let FleetConfig { alerts, http_listen, .. } = config;
+    let labels = rule::instance_labels(alerts, *http_listen, TEST_ALERT, Severity::Info);
+    let origin = AlertOrigin { relay: None, repeat: alerts.repeat, generator_url: None };
+    fire_and_resolve(&origin, &alerts.receivers, &test_alert("the supervisor", labels)).await
+}
+
+async fn fire_and_resolve<'a>(
+    origin: &AlertOrigin,
+    receivers: &'a [ReceiverConfig],
+    firing: &Alert,
+) -> ReceiverResults<'a> {
     let mut results = Vec::new();
-    for receiver in &config.alerts.receivers {
-        let mut result = receiver::send(&origin, receiver, &[&firing]).await;
+    for receiver in receivers {
+        let mut result = receiver::send(origin, receiver, &[firing]).await;
         if result.is_ok() {
             let resolved = Alert { ends_at: Some(Timestamp::now()), ..firing.clone() };
-            result = receiver::send(&origin, receiver, &[&resolved]).await;
+            result = receiver::send(origin, receiver, &[&resolved]).await;
         }
         results.push((receiver, result.map_err(|error| Failure::transient(error.to_string()))));
     }
     results
 }
 
-fn test_alert(config: &Config) -> Alert {
-    let name = "PgoutboxTest";
-    let severity = Severity::Info;
-    let summary = format!("relay `{}`: test alert, no action required", config.name);
+fn test_alert(sender: &str, labels: BTreeMap<String, String>) -> Alert {
+    let summary = format!("{sender}: test alert, no action required");
     let description = "sent by `pgoutbox alerts test`".to_owned();
     Alert {
-        name: name.to_owned(),
-        severity,
+        name: TEST_ALERT.to_owned(),
+        severity: Severity::Info,
         // An alert must name a metric. For the test alert, the choice is arbitrary.
         metric: AlertMetric::Halted.name(),
         value: 0.0,
-        labels: rule::common_labels(config, name, severity),
+        labels,
         annotations: BTreeMap::from([("summary", summary), ("description", description)]),
         starts_at: Timestamp::now(),
         ends_at: None,

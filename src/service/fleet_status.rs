@@ -27,6 +27,8 @@ pub enum FleetRequest {
     Reload { reply: oneshot::Sender<u64> },
     /// Stops a member, and keeps it stopped. The reply is false if there is no such member.
     Stop { name: String, reply: oneshot::Sender<bool> },
+    /// Starts a stopped relay again, unless it has been dropped. The reply is as for `Stop`.
+    Start { name: String, reply: oneshot::Sender<bool> },
 }
 
 /// What the fleet's supervisor knows without asking the members.
@@ -73,6 +75,7 @@ pub enum MemberState {
 }
 
 impl MemberState {
+    #[cfg(test)]
     pub const ALL: [Self; 7] = [
         Self::Starting,
         Self::Running,

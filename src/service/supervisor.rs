@@ -185,6 +185,10 @@ impl FleetDriver {
                 warn!(relay = name, %failure, fix = failure.known_fix(), "relay refused");
             }
             FleetAction::LogRemoved { name } => info!(relay = name, "relay removed"),
+            FleetAction::LogUnknownLeftover { name } => {
+                let fix = "if it has ever been set up, put a valid file back, and drop the relay";
+                warn!(relay = name, fix, "a refused relay was removed; its slot may still exist");
+            }
             FleetAction::LogUnapplied { failure } => {
                 warn!(%failure, fix = failure.known_fix(), "the directory was not applied");
             }
@@ -215,6 +219,9 @@ impl FleetDriver {
         match request {
             FleetRequest::Reload { reply } => {
                 reply.send(self.plan.request_reload()).ok();
+            }
+            FleetRequest::Start { name, reply } => {
+                reply.send(self.plan.request_start(&name)).ok();
             }
             FleetRequest::Stop { name, reply } => {
                 reply.send(self.plan.request_stop(&name)).ok();

@@ -113,6 +113,21 @@ impl RunningMember {
         print_note(&format!("relay `{}` has stopped", self.name));
         Ok(())
     }
+
+    /// Has the supervisor undo [`Self::stop`], after a drop has failed.
+    pub(super) async fn start_again(&self) {
+        let response = self.peer.post_json("/start", Bytes::from_static(b"{}")).await;
+        if response.is_ok_and(|response| response.status().is_success()) {
+            print_note(&format!(
+                "the supervisor starts relay `{}` again, if it finds its state in the database",
+                self.name
+            ));
+        } else {
+            print_note(&format!(
+                "the relay was not dropped, and stays stopped; `{RELOAD}` starts it again"
+            ));
+        }
+    }
 }
 
 /// Says what a dry run cannot show while the relay runs.
@@ -126,10 +141,4 @@ pub(super) fn advise_removal(member: &FleetMember) {
     // `RELOAD` would select the relay, whose file is gone by then.
     let reload = shell::command(["pgoutbox", "reload", "-c", &member.directory.to_string_lossy()]);
     print_note(&format!("now remove `{}`, and run `{reload}`", member.path().display()));
-}
-
-pub(super) fn advise_restart() {
-    print_note(&format!(
-        "the relay was not dropped, and stays stopped; `{RELOAD}` starts it again"
-    ));
 }

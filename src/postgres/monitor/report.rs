@@ -36,6 +36,10 @@ pub struct SlotReport {
     /// Whether the latest sample failed because the server refused the role or its password.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_login_refused: bool,
+    /// Whether the latest sample failed with an error from the server, other than that it is down
+    /// or that the database is gone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_error_from_database: bool,
     /// Whether the lag in seconds is only a lower bound, because the oldest unconfirmed WAL
     /// predates the samples.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

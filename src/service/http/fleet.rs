@@ -9,7 +9,7 @@
 //! | `/livez` | 200, regardless of the relays |
 //! | `/readyz` | 200 once the directory has been read |
 //! | `/readyz?rollout` | 200 if this process can replace another: see [`rollout`] |
-//! | `/reload`, `/relays/NAME/stop` | A POST applies the directory, or stops a relay: see [`control`] |
+//! | `/reload`, `/relays/NAME/stop`, `…/start` | A POST applies the directory, or stops or starts a relay: see [`control`] |
 //! | `/relays/NAME/…` | The relay's own endpoint: see [`forwarder`] |
 //!
 //! Forwarding grants nothing. The supervisor has no token to add to a request, and a relay trusts
@@ -25,13 +25,14 @@ mod forwarder;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
 
 use self::children::ChildEndpoints;
@@ -43,6 +44,7 @@ use super::{
     Responder, TEXT, accept_connections, assets, log_address, method_not_allowed,
     ok_or_internal_error, response,
 };
+use crate::config::Secret;
 use crate::primitives::advice::STATUS;
 use crate::primitives::failure::Failure;
 use crate::service::certificate::ServerCertificate;
@@ -63,6 +65,8 @@ pub(super) struct FleetEndpoint {
     summaries: SummaryCache,
     /// Has one permit for each request that may be forwarded at the same time.
     forwarding_permits: Semaphore,
+    /// The own token with which each relay was last stopped. A stopped relay cannot check one.
+    stop_tokens: Mutex<BTreeMap<String, Secret>>,
 }
 
 impl FleetServer {
@@ -79,6 +83,7 @@ impl FleetServer {
             children: ChildEndpoints::new()?,
             summaries: SummaryCache::default(),
             forwarding_permits: Semaphore::new(forwarder::MAX_FORWARDED_REQUESTS),
+            stop_tokens: Mutex::default(),
         });
         log_address(&listener);
         let task = tokio::spawn(async move {
@@ -102,6 +107,12 @@ impl FleetEndpoint {
     /// Returns a copy of the view, because a borrowed one would block the supervisor.
     fn view(&self) -> FleetView {
         self.fleet.view.borrow().clone()
+    }
+
+    /// Returns the `http.token` of `_fleet.yaml`. If there is one, no other token is valid, because
+    /// a relay whose reload has failed would still accept a replaced one.
+    fn token(&self) -> Option<Secret> {
+        self.fleet.view.borrow().config.http_token.clone()
     }
 
     fn member(&self, name: &str) -> Option<MemberView> {
@@ -139,6 +150,7 @@ async fn respond_for_relay(
     match rest {
         "" => Ok(forwarder::redirect_to_console(name)),
         "/stop" => Box::pin(control::stop(&head, &member, endpoint)).await,
+        "/start" => Box::pin(control::start(&head, &member, endpoint)).await,
         path => Box::pin(forwarder::forward(&head, body, &member, path, endpoint)).await,
     }
 }

@@ -43,7 +43,7 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// The time between two rounds of liveness probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often to ask whether the removed relays have been dropped.
+/// How often to ask whether the stopped and the removed relays have been dropped.
 const LEFTOVER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the driver must do or log. A `name` is that of a member.
@@ -84,6 +84,10 @@ pub(super) enum FleetAction<T> {
         failure: Failure,
     },
     LogRemoved {
+        name: String,
+    },
+    /// Warn of a removed file that was never valid, so that nobody can ask for its stored state.
+    LogUnknownLeftover {
         name: String,
     },
     LogUnapplied {
@@ -137,6 +141,13 @@ impl<T: Clone> FleetPlan<T> {
         true
     }
 
+    /// Starts the stopped member `name`, unless it has been dropped. Returns whether it exists.
+    pub(super) fn request_start(&mut self, name: &str) -> bool {
+        let Some(member) = self.members.get_mut(name) else { return false };
+        member.start_unless_dropped();
+        true
+    }
+
     /// Stops all children in parallel. A second request kills them.
     pub(super) fn request_shutdown(&mut self) {
         for (name, member) in &mut self.members {
@@ -151,7 +162,8 @@ impl<T: Clone> FleetPlan<T> {
     /// Takes the result of [`FleetAction::Scan`]. Returns whether it has been applied.
     pub(super) fn scanned(&mut self, now: Instant, listing: DirectoryListing<T>) -> bool {
         let is_requested = self.scans.is_requested();
-        let counts = self.scans.finish(now, &listing);
+        let wants_retry = self.members.values().any(PlannedMember::is_refused_by_relay);
+        let counts = self.scans.finish(now, &listing, wants_retry);
         if !counts || self.is_shutting_down {
             return false;
         }
@@ -174,6 +186,9 @@ impl<T: Clone> FleetPlan<T> {
     fn apply(&mut self, now: Instant, files: RelayFiles<T>, is_requested: bool) {
         for (name, member) in &mut self.members {
             if !files.contains_key(name) && member.goal != MemberGoal::Remove {
+                if !member.has_text() {
+                    self.actions.push(FleetAction::LogUnknownLeftover { name: name.clone() });
+                }
                 member.remove();
                 self.actions.push(FleetAction::LogRemoved { name: name.clone() });
             }
@@ -396,7 +411,7 @@ impl<T: Clone> FleetPlan<T> {
         for (name, member) in &mut self.members {
             let is_due = match member.question {
                 StateQuestion::Due => true,
-                StateQuestion::Closed => is_round_due && member.goal == MemberGoal::Remove,
+                StateQuestion::Closed => is_round_due && member.awaits_drop(),
                 StateQuestion::Asked => false,
             };
             if is_due && let Some(content) = member.ask_about_state() {

@@ -23,7 +23,7 @@ pub(super) fn member_conditions(directory: &Path, member: &MemberSummary) -> Vec
         let kind = match trouble {
             MemberTrouble::CrashLoop => FleetAlertKind::Restarting,
             MemberTrouble::Refused(_) | MemberTrouble::EditRefused(_) => FleetAlertKind::Refused,
-            MemberTrouble::Leftover => FleetAlertKind::Removed,
+            MemberTrouble::Leftover | MemberTrouble::LeftStopped => FleetAlertKind::Removed,
             MemberTrouble::Exited => return None,
         };
         let problem = describe(directory, &member.name, trouble);
@@ -66,6 +66,13 @@ fn describe(directory: &Path, name: &str, trouble: &MemberTrouble) -> FleetProbl
             let cause = format!("the relay keeps its previous configuration, because {reason}");
             (Severity::Warning, cause, fix)
         }
+        MemberTrouble::LeftStopped => {
+            let cause = "the relay was stopped for a `drop` that has not finished, so it delivers \
+                         nothing, and its database may keep WAL or rows for it";
+            let command = DROP.for_member(directory, name);
+            let fix = format!("repeat `{command}`, or start the relay again with `{RELOAD}`");
+            (Severity::Critical, cause.to_owned(), fix)
+        }
         MemberTrouble::Leftover => {
             let cause = "the relay's file was removed without `drop`, so its database may keep \
                          WAL or rows for it";
@@ -94,6 +101,7 @@ mod tests {
                 MemberTrouble::Refused(FileRefusal::Invalid),
                 MemberTrouble::EditRefused(FileRefusal::ByRelay),
                 MemberTrouble::Leftover,
+                MemberTrouble::LeftStopped,
                 MemberTrouble::Exited,
             ],
         };
@@ -104,6 +112,7 @@ mod tests {
             (FleetAlertKind::Refused, Severity::Critical),
             (FleetAlertKind::Refused, Severity::Warning),
             (FleetAlertKind::Removed, Severity::Warning),
+            (FleetAlertKind::Removed, Severity::Critical),
         ];
         assert_eq!(alerts, expected);
         for condition in conditions {

@@ -82,6 +82,13 @@ async fn an_emptied_directory_raises_an_alert_and_stops_nothing(server: Server) 
     assert_eq!(fleet.wait_streaming("acme").await, pid);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn alerts_test_reaches_the_receivers_of_the_directory() {
+    let (files, webhook) = directory_with_webhook().await;
+    files.run_ok(&["alerts", "test"]);
+    wait_for_alert(&webhook, "PgoutboxTest", "resolved").await;
+}
+
 /// Returns a directory without relays, and the webhook that receives its supervisor's alerts.
 async fn directory_with_webhook() -> (FleetFiles, Webhook) {
     let files = FleetFiles::new();

@@ -1,10 +1,8 @@
-//! Handles the requests that the supervisor itself carries out: `POST /reload[?relay=NAME]` and
-//! `POST /relays/NAME/stop`.
+//! Handles the requests that the supervisor itself carries out: `POST /reload[?relay=NAME]`,
+//! `POST /relays/NAME/stop` and `POST /relays/NAME/start`.
 //!
-//! Both accept the token of `_fleet.yaml`, or else one that the named relay accepts. The supervisor
-//! stores nothing, so without `http.token` the relays' generated tokens are the only ones.
-
-use std::sync::Arc;
+//! They accept only the token of `_fleet.yaml`. Without one, they accept that of the named relay,
+//! because the supervisor stores nothing, and so the relays' generated tokens are the only ones.
 
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -14,9 +12,9 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use super::{FleetEndpoint, unknown_relay};
-use crate::config::FLEET_FILE;
+use crate::config::{FLEET_FILE, Secret};
 use crate::primitives::failure::Failure;
-use crate::service::fleet_status::{FleetRequest, MemberView};
+use crate::service::fleet_status::{FleetRequest, MemberState, MemberView};
 use crate::service::http::operator::{RequestError, json_response};
 use crate::service::http::{bearer_token, demand_token, method_not_allowed};
 use crate::service::status::ReloadAccepted;
@@ -33,7 +31,8 @@ pub(super) async fn reload(
     let member = name.and_then(|name| endpoint.member(name));
     if !is_operator(&head.headers, member.as_ref(), endpoint).await? {
         return Ok(demand_token(format!(
-            "send the `http.token` of `{FLEET_FILE}`, or a running relay's token with `?relay=NAME`"
+            "send the `http.token` of `{FLEET_FILE}`, or if it has none, a running relay's token \
+             with `?relay=NAME`"
         )));
     }
 
@@ -47,35 +46,74 @@ pub(super) async fn stop(
     member: &MemberView,
     endpoint: &FleetEndpoint,
 ) -> Result<Response<Full<Bytes>>, RequestError> {
-    if head.method != Method::POST {
-        return Ok(method_not_allowed("POST"));
+    if let Some(refusal) = refuse_unless_allowed(head, member, endpoint).await? {
+        return Ok(refusal);
     }
-    if !is_operator(&head.headers, Some(member), endpoint).await? {
-        return Ok(demand_token(format!(
-            "send the `http.token` of `{FLEET_FILE}`, or the relay's own token while it runs"
-        )));
+    if endpoint.token().is_none()
+        && let Some(token) = bearer_token(&head.headers)
+    {
+        endpoint.stop_tokens.lock().await.insert(member.name.clone(), Secret::new(token));
     }
 
     let (reply, answer) = oneshot::channel();
     let request = FleetRequest::Stop { name: member.name.clone(), reply };
-    let is_known = ask_supervisor(request, answer, endpoint).await?;
+    accept_if_known(ask_supervisor(request, answer, endpoint).await?, member)
+}
+
+pub(super) async fn start(
+    head: &Parts,
+    member: &MemberView,
+    endpoint: &FleetEndpoint,
+) -> Result<Response<Full<Bytes>>, RequestError> {
+    if let Some(refusal) = refuse_unless_allowed(head, member, endpoint).await? {
+        return Ok(refusal);
+    }
+    let (reply, answer) = oneshot::channel();
+    let request = FleetRequest::Start { name: member.name.clone(), reply };
+    accept_if_known(ask_supervisor(request, answer, endpoint).await?, member)
+}
+
+/// Returns the response for a request that is not an operator's POST.
+async fn refuse_unless_allowed(
+    head: &Parts,
+    member: &MemberView,
+    endpoint: &FleetEndpoint,
+) -> Result<Option<Response<Full<Bytes>>>, RequestError> {
+    if head.method != Method::POST {
+        return Ok(Some(method_not_allowed("POST")));
+    }
+    if is_operator(&head.headers, Some(member), endpoint).await? {
+        return Ok(None);
+    }
+    Ok(Some(demand_token(format!(
+        "send the `http.token` of `{FLEET_FILE}`, or if it has none, the relay's own token"
+    ))))
+}
+
+fn accept_if_known(
+    is_known: bool,
+    member: &MemberView,
+) -> Result<Response<Full<Bytes>>, RequestError> {
     if !is_known {
         return Err(unknown_relay(&member.name));
     }
     Ok(json_response(StatusCode::ACCEPTED, &json!({})))
 }
 
-/// Whether `headers` have the directory's token, or one that `member` accepts. Fails if that relay
-/// does not answer, because the token may then be valid.
+/// Whether `headers` have the directory's token or, if there is none, that of `member`. Fails if
+/// that relay does not answer, because the token may then be valid.
 async fn is_operator(
     headers: &HeaderMap,
     member: Option<&MemberView>,
     endpoint: &FleetEndpoint,
 ) -> Result<bool, RequestError> {
     let Some(presented) = bearer_token(headers) else { return Ok(false) };
-    let config = Arc::clone(&endpoint.fleet.view.borrow().config);
-    if config.http_token.as_ref().is_some_and(|token| token.constant_time_eq(presented)) {
-        return Ok(true);
+    if let Some(token) = endpoint.token() {
+        return Ok(token.constant_time_eq(presented));
+    }
+    if let Some(member) = member.filter(|member| member.state == MemberState::Stopped) {
+        let tokens = endpoint.stop_tokens.lock().await;
+        return Ok(tokens.get(&member.name).is_some_and(|it| it.constant_time_eq(presented)));
     }
 
     let Some(member) = member.filter(|member| member.address.is_some()) else { return Ok(false) };

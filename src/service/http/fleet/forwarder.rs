@@ -1,8 +1,9 @@
-//! Passes a request on to a relay's own endpoint, which alone decides what the client may do.
+//! Passes a request on to a relay's own endpoint, which decides what the client may do. If the
+//! directory has a token, any other one is withheld from the relay.
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{HeaderValue, LOCATION};
+use hyper::header::{AUTHORIZATION, HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 
@@ -11,7 +12,7 @@ use crate::net::http_client::encode_url_component;
 use crate::primitives::failure::Failure;
 use crate::service::fleet_status::MemberView;
 use crate::service::http::operator::{RequestError, read_body};
-use crate::service::http::{MAX_CONNECTIONS, TEXT, response};
+use crate::service::http::{MAX_CONNECTIONS, TEXT, bearer_token, response};
 
 /// A forwarded request can wait for a frozen relay, or for a body that never arrives. Such requests
 /// must leave connections free for the health probes.
@@ -36,9 +37,16 @@ pub(super) async fn forward(
     };
     let body = read_body(body).await?;
 
+    let mut headers = head.headers.clone();
+    if let Some(token) = endpoint.token()
+        && !bearer_token(&headers).is_some_and(|presented| token.constant_time_eq(presented))
+    {
+        headers.remove(AUTHORIZATION);
+    }
+
     let children = &endpoint.children;
     let answer =
-        children.send_for_client(member, head.method.clone(), &target, &head.headers, body).await?;
+        children.send_for_client(member, head.method.clone(), &target, &headers, body).await?;
     Ok(answer.map(Full::new))
 }
 

@@ -1,9 +1,9 @@
 //! Decides whether this process can replace another one, which is the answer to `/readyz?rollout`.
 //!
 //! Every relay must be ready, with two exceptions, because one broken tenant would otherwise block
-//! every upgrade: a relay whose database is unreachable, and one that is halted while no other
-//! instance delivers for it. At least one relay must reach its database, because otherwise the
-//! fault is probably this host's.
+//! every upgrade: a relay whose database is unreachable or dropped, and one that is halted while no
+//! other instance delivers for it. At least one relay must reach its database, because otherwise
+//! the fault is probably this host's.
 
 use super::children::{ChildEndpoints, parse_status};
 use crate::primitives::terminal::escape;
@@ -60,9 +60,15 @@ fn judge_status(status: &StatusSnapshot) -> RolloutVerdict {
     if status.is_ready_for_rollout() {
         return RolloutVerdict::Ready;
     }
+    if status.this_instance().is_some_and(|instance| instance.is_worse) {
+        return RolloutVerdict::NotReady("has a sink fault that another instance lacks".to_owned());
+    }
     // A database that refuses a login is reachable, and the other instance may still be logged in.
     if status.monitor.is_login_refused {
         return RolloutVerdict::NotReady("the database refuses the relay's login".to_owned());
+    }
+    if status.monitor.is_error_from_database {
+        return RolloutVerdict::NotReady("the database answers with an error".to_owned());
     }
 
     let state = &status.relay.state;
@@ -108,6 +114,20 @@ mod tests {
             assert_eq!(judge(with_monitor(json!({"failure": "timed out"}))), Excused);
             let refused = json!({"failure": "wrong password", "is_login_refused": true});
             assert!(matches!(judge(with_monitor(refused)), NotReady(it) if it.contains("login")));
+        }
+    }
+
+    #[test]
+    fn neither_an_error_from_the_database_nor_a_worse_instance_is_excused() {
+        let denied = json!({"failure": "permission denied", "is_error_from_database": true});
+        let status = json!({"state": "starting", "reason": "", "monitor": denied});
+        assert!(matches!(judge(status), NotReady(it) if it.contains("error")));
+
+        let worse = json!([{"is_this": true, "is_worse": true}]);
+        for monitor in [json!({"failure": "no"}), json!({"looked_at": "2026-01-02T03:04:05Z"})] {
+            let status =
+                json!({"state": "halted", "reason": "", "monitor": monitor, "instances": worse});
+            assert!(matches!(judge(status), NotReady(it) if it.contains("sink fault")));
         }
     }
 

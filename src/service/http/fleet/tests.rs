@@ -41,8 +41,7 @@ async fn listen() -> (TcpListener, SocketAddr) {
 impl TestFleet {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let defaults = FleetConfig::load(directory.path()).unwrap();
-        let config = FleetConfig { http_token: Some(Secret::new(FLEET_TOKEN)), ..defaults };
+        let config = FleetConfig::load(directory.path()).unwrap();
         let (view, view_receiver) = watch::channel(FleetView {
             directory: directory.path().to_owned(),
             config: Arc::new(config),
@@ -55,6 +54,11 @@ impl TestFleet {
         let handle = FleetHandle { view: view_receiver, requests: request_sender };
         let server = FleetServer::start(listener, handle).unwrap();
         Self { address, view, requests, relays: Vec::new(), _server: server }
+    }
+
+    fn set_token(&self, token: &str) {
+        let token = Some(Secret::new(token));
+        self.view.send_modify(|view| Arc::make_mut(&mut view.config).http_token = token);
     }
 
     /// Starts the endpoint of a relay in `state`, whose token is its name.
@@ -102,6 +106,9 @@ impl TestFleet {
         };
         let description = match request {
             FleetRequest::Reload { reply } => reply.send(7).ok().map(|()| "reload".to_owned()),
+            FleetRequest::Start { name, reply } => {
+                reply.send(true).ok().map(|()| format!("start {name}"))
+            }
             FleetRequest::Stop { name, reply } => {
                 reply.send(true).ok().map(|()| format!("stop {name}"))
             }
@@ -202,21 +209,54 @@ async fn the_supervisor_obeys_the_token_of_the_directory_or_of_the_named_relay()
         ("/reload?relay=acme", None, None),
         ("/reload?relay=acme", Some("billing"), None),
         ("/reload?relay=acme", Some("acme"), Some("reload")),
-        ("/reload", Some(FLEET_TOKEN), Some("reload")),
         ("/relays/acme/stop", None, None),
         ("/relays/acme/stop?relay=billing", Some("billing"), None),
         ("/relays/broken/stop", Some("broken"), None),
         ("/relays/acme/stop", Some("acme"), Some("stop acme")),
-        ("/relays/broken/stop", Some(FLEET_TOKEN), Some("stop broken")),
     ] {
         let (answer, request) = fleet.post(path, token).await;
         let code = if expected.is_some() { 202 } else { 401 };
         assert_eq!((answer.code, request.as_deref()), (code, expected), "{path} with {token:?}");
     }
 
+    fleet.set_token(FLEET_TOKEN);
+    let (_, request) = fleet.post("/relays/broken/stop", Some(FLEET_TOKEN)).await;
+    assert_eq!(request.as_deref(), Some("stop broken"));
     assert_eq!(fleet.post("/reload", Some(FLEET_TOKEN)).await.0.body, "{\"attempt\":7}\n");
     for route in ["GET /reload", "GET /relays/acme/stop"] {
         assert_eq!(send(fleet.address, route, Some(FLEET_TOKEN), "").await.code, 405);
+    }
+}
+
+#[tokio::test]
+async fn a_replaced_token_is_refused_although_a_relay_still_has_it() {
+    let mut fleet = TestFleet::start().await;
+    fleet.add_relay("old", halted()).await;
+    fleet.add_relay("new", halted()).await;
+    fleet.set_token("new");
+
+    for path in ["/reload?relay=old", "/relays/old/stop", "/relays/old/start", "/relays/old/pause"]
+    {
+        assert_eq!(fleet.post(path, Some("old")).await.0.code, 401, "{path}");
+    }
+    for (name, is_operator) in [("old", false), ("new", true)] {
+        let route = format!("GET /relays/{name}/status");
+        let answer = send(fleet.address, &route, Some(name), "").await;
+        assert_eq!((answer.code, answer.body.contains("alice")), (200, is_operator), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn the_token_that_has_stopped_a_relay_can_start_it() {
+    let mut fleet = TestFleet::start().await;
+    fleet.add_relay("acme", State::Streaming).await;
+    fleet.post("/relays/acme/stop", Some("acme")).await;
+    fleet.view.send_modify(|view| view.members.clear());
+    fleet.add_member("acme", MemberState::Stopped, None);
+
+    for (token, expected) in [(None, None), (Some("no"), None), (Some("acme"), Some("start acme"))]
+    {
+        assert_eq!(fleet.post("/relays/acme/start", token).await.1.as_deref(), expected);
     }
 }
 

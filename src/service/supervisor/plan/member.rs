@@ -3,6 +3,7 @@
 //! A changed text passes through up to three places. It is *queued* until the child can be asked to
 //! reload, the child is then *reloading* it, and finally it is *applied*.
 
+use std::mem;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -25,6 +26,10 @@ const MAX_FAILED_PROBES: u32 = 6;
 
 /// How long a stopping child may take beyond its grace period, to confirm its events and exit.
 const EXIT_ALLOWANCE: Duration = Duration::from_secs(5);
+
+/// How many answers of the database, 10 s apart, may fail to confirm the drop of a stopped relay.
+/// This leaves `drop` five minutes.
+pub(super) const MAX_UNCONFIRMED_DROPS: u32 = 30;
 
 /// One valid version of a relay's file.
 #[derive(Clone, Debug)]
@@ -67,6 +72,8 @@ pub enum MemberTrouble {
     EditRefused(FileRefusal),
     /// The file was removed, but the relay was not dropped.
     Leftover,
+    /// The relay was stopped long ago to be dropped, but that has not happened.
+    LeftStopped,
     /// The relay has exited, and waits for its restart.
     Exited,
 }
@@ -110,6 +117,10 @@ pub(super) struct PlannedMember<T> {
     start_at: Instant,
     /// Whether a scan waits for the next child to listen or fail.
     is_start_awaited: bool,
+    /// Whether the stopped relay is to start again, if the open question finds stored state.
+    is_start_wanted: bool,
+    /// How many answers since the stop have not confirmed the drop. It is `None` once one has.
+    unconfirmed_drops: Option<u32>,
     /// The unasked exits since the text has changed or a child has run stably.
     recent_exits: u32,
     restarts: u64,
@@ -164,6 +175,8 @@ impl<T: Clone> PlannedMember<T> {
             leftover: None,
             start_at: now,
             is_start_awaited: false,
+            is_start_wanted: false,
+            unconfirmed_drops: None,
             recent_exits: 0,
             restarts: 0,
         }
@@ -186,20 +199,34 @@ impl<T: Clone> PlannedMember<T> {
         self.child.as_ref().is_some_and(PlannedChild::is_live)
     }
 
+    pub(super) fn is_refused_by_relay(&self) -> bool {
+        self.refusal == Some(FileRefusal::ByRelay)
+    }
+
+    /// Whether the database is to be asked periodically if the relay has been dropped.
+    pub(super) fn awaits_drop(&self) -> bool {
+        match self.goal {
+            MemberGoal::Run => false,
+            MemberGoal::Stop => self.unconfirmed_drops.is_some(),
+            MemberGoal::Remove => true,
+        }
+    }
+
     fn reloading(&self) -> Option<&Revision<T>> {
         self.child.as_ref()?.reloading.as_ref()
     }
 
     /// Takes the admitted `revision` of a scan, which an operator has asked for if `is_requested`.
     pub(super) fn accept(&mut self, now: Instant, revision: Revision<T>, is_requested: bool) {
+        let is_retry = !is_requested && self.is_refused_by_relay();
         self.refusal = None;
         self.leftover = None;
         let current = self.reloading().or(self.applied.as_ref());
         let is_changed = current.is_none_or(|current| !current.is_same_as(&revision));
-        if self.goal == MemberGoal::Stop && !is_changed {
-            // The relay was stopped to be dropped, so it may start only if that has not happened.
-            if is_requested {
-                self.question = StateQuestion::Due;
+        if self.goal == MemberGoal::Stop {
+            self.applied = Some(revision);
+            if is_requested || is_changed {
+                self.start_unless_dropped();
             }
             return;
         }
@@ -208,6 +235,10 @@ impl<T: Clone> PlannedMember<T> {
         self.question = StateQuestion::Closed;
         if let Some(child) = self.child.as_ref().filter(|child| child.is_live()) {
             self.queued = (is_changed || child.has_refused).then_some(revision);
+            // Otherwise each retry would resolve the alert, and raise it again.
+            if is_retry && (self.queued.is_some() || child.reloading.is_some()) {
+                self.refusal = Some(FileRefusal::ByRelay);
+            }
             return;
         }
         if is_changed {
@@ -235,16 +266,29 @@ impl<T: Clone> PlannedMember<T> {
             self.goal = MemberGoal::Stop;
             self.question = StateQuestion::Closed;
             self.is_start_awaited = false;
+            self.is_start_wanted = false;
+            self.unconfirmed_drops = Some(0);
             self.recent_exits = 0;
         }
     }
 
+    /// Undoes a stop. Its purpose was a drop, so the relay may start only if that has not happened.
+    pub(super) fn start_unless_dropped(&mut self) {
+        if self.goal == MemberGoal::Stop {
+            self.is_start_wanted = true;
+            self.question = StateQuestion::Due;
+        }
+    }
+
+    /// Whether it has a valid text, without which its database is unknown.
+    pub(super) fn has_text(&self) -> bool {
+        self.applied.is_some() || self.leftover.is_some()
+    }
+
     /// Records that the file is gone.
     pub(super) fn remove(&mut self) {
-        // A stopped relay has been dropped, or else its operator has seen `drop` fail.
-        let was_stopped = self.goal == MemberGoal::Stop;
         // The text of a pending reload may never have run, so the leftover is the applied one.
-        if let Some(revision) = self.applied.take().filter(|_| !was_stopped) {
+        if let Some(revision) = self.applied.take() {
             self.leftover = Some(Leftover { revision, is_checked: false });
         }
         self.stop();
@@ -353,8 +397,8 @@ impl<T: Clone> PlannedMember<T> {
             return;
         }
         let admitted = child.reloading.take();
-        // If the plan has asked for this reload, a refusal concerns a later version of the file.
-        if admitted.is_none() {
+        // If the plan has asked for this reload, a refusal by the plan concerns a later version.
+        if admitted.is_none() || self.refusal == Some(FileRefusal::ByRelay) {
             self.refusal = None;
         }
         child.streams = Vec::from_iter(revision.stream.clone());
@@ -442,10 +486,15 @@ impl<T: Clone> PlannedMember<T> {
             return;
         }
         self.question = StateQuestion::Closed;
+        let is_start_wanted = mem::take(&mut self.is_start_wanted);
         match (self.goal, has_state) {
-            (MemberGoal::Stop, Some(true)) => {
+            (MemberGoal::Stop, Some(true)) if is_start_wanted => {
                 self.goal = MemberGoal::Run;
                 self.is_start_awaited = true;
+            }
+            (MemberGoal::Stop, Some(false)) => self.unconfirmed_drops = None,
+            (MemberGoal::Stop, _) => {
+                self.unconfirmed_drops = self.unconfirmed_drops.map(|it| it.saturating_add(1));
             }
             (MemberGoal::Remove, Some(false)) => self.leftover = None,
             _ => {}
@@ -464,9 +513,11 @@ impl<T: Clone> PlannedMember<T> {
     pub(super) fn is_settled(&self) -> bool {
         let is_stopping = self.child.is_some() && !self.has_live_child();
         let is_reloading = self.queued.is_some() || self.reloading().is_some();
-        // The periodic questions about a leftover belong to no scan.
+        // The periodic questions belong to no scan.
         let is_checked = self.leftover.as_ref().is_some_and(|leftover| leftover.is_checked);
-        let is_asking = self.question != StateQuestion::Closed && !is_checked;
+        let is_periodic =
+            if self.goal == MemberGoal::Stop { !self.is_start_wanted } else { is_checked };
+        let is_asking = self.question != StateQuestion::Closed && !is_periodic;
         !(self.is_start_awaited || is_stopping || is_reloading || is_asking)
     }
 
@@ -486,6 +537,9 @@ impl<T: Clone> PlannedMember<T> {
         }
         if state == MemberState::Removed && self.leftover.as_ref().is_some_and(|it| it.is_checked) {
             troubles.push(MemberTrouble::Leftover);
+        }
+        if state == MemberState::Stopped && self.unconfirmed_drops >= Some(MAX_UNCONFIRMED_DROPS) {
+            troubles.push(MemberTrouble::LeftStopped);
         }
         if state == MemberState::Restarting && !is_crash_loop {
             troubles.push(MemberTrouble::Exited);

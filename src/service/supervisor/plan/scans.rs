@@ -12,6 +12,10 @@ use crate::service::fleet_status::FleetProblem;
 /// The time between two scans with `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The time after which `--watch` repeats a reload that a relay has refused. The cause may have
+/// passed, and nobody else is going to ask.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The relays' files by name, each parsed or with its mistake.
 pub type RelayFiles<T> = BTreeMap<String, Result<Revision<T>, Failure>>;
 
@@ -38,6 +42,7 @@ pub(super) struct ScanSchedule {
     latest: ScanFingerprint,
     /// What the latest scan that counted has found.
     counted: ScanFingerprint,
+    counted_at: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,6 +63,7 @@ impl ScanSchedule {
             next_watch_at: watches.then_some(now + WATCH_INTERVAL),
             latest: found.clone(),
             counted: found,
+            counted_at: now,
         }
     }
 
@@ -88,7 +94,13 @@ impl ScanSchedule {
 
     /// Records the end of a scan, and returns whether it counts. Without a request, it does so only
     /// if it has found the same change as the previous scan, since a file may be half written.
-    pub(super) fn finish<T>(&mut self, now: Instant, listing: &DirectoryListing<T>) -> bool {
+    /// With `wants_retry`, an unchanged directory also counts from time to time.
+    pub(super) fn finish<T>(
+        &mut self,
+        now: Instant,
+        listing: &DirectoryListing<T>,
+        wants_retry: bool,
+    ) -> bool {
         let is_outdated = self.progress == ScanProgress::Outdated;
         self.progress = ScanProgress::Idle;
         if is_outdated {
@@ -99,8 +111,11 @@ impl ScanSchedule {
             Ok(files) => fingerprint(files),
             Err(refusal) => vec![refusal.failure.to_string()],
         };
-        let counts = self.is_requested || (found == self.latest && found != self.counted);
+        let is_retry_due = wants_retry && now >= self.counted_at + RETRY_INTERVAL;
+        let is_needed = found != self.counted || is_retry_due;
+        let counts = self.is_requested || (found == self.latest && is_needed);
         if counts {
+            self.counted_at = now;
             self.counted.clone_from(&found);
         }
         self.latest = found;

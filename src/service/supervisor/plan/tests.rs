@@ -265,13 +265,87 @@ fn a_stopped_relay_starts_again_only_if_it_was_not_dropped() {
     }
 }
 
-#[test]
-fn a_stopped_relay_is_unlisted_with_its_file() {
+/// Returns a fleet of `a=x1 b=y1`, in which `a` has been stopped for a drop.
+fn with_stopped_relay() -> Fixture {
     let mut fleet = Fixture::running("a=x1 b=y1");
     fleet.plan.request_stop("a");
     fleet.exit("a");
-    assert_eq!(fleet.reload("b=y1"), "");
+    fleet
+}
+
+#[test]
+fn a_stopped_relay_is_unlisted_with_its_file_only_if_it_was_dropped() {
+    let mut fleet = with_stopped_relay();
+    assert_eq!(fleet.reload("b=y1"), "check a");
+    fleet.answer("a", Some(true));
+    assert_eq!(fleet.troubles("a"), [MemberTrouble::Leftover]);
+    assert_eq!(fleet.after(LEFTOVER_INTERVAL), "check a");
+    fleet.answer("a", Some(false));
     assert_eq!(fleet.states(), [MemberState::Running]);
+}
+
+#[test]
+fn neither_an_edit_nor_a_request_starts_a_dropped_relay() {
+    let mut fleet = with_stopped_relay();
+    assert_eq!(fleet.reload("a=x2 b=y1"), "check a");
+    assert_eq!(fleet.answer("a", Some(false)), "");
+    assert!(!fleet.plan.request_start("unknown"));
+    for (has_state, expected) in [(false, ""), (true, "start a x2")] {
+        assert!(fleet.plan.request_start("a"));
+        assert_eq!(fleet.step(), "check a");
+        assert_eq!(fleet.answer("a", Some(has_state)), expected);
+    }
+}
+
+#[test]
+fn a_relay_that_stays_stopped_is_reported_until_it_has_been_dropped() {
+    let mut fleet = with_stopped_relay();
+    for _ in 0..member::MAX_UNCONFIRMED_DROPS {
+        assert_eq!(fleet.troubles("a"), []);
+        assert_eq!(fleet.after(LEFTOVER_INTERVAL), "check a");
+        assert_eq!(fleet.answer("a", Some(true)), "");
+    }
+    assert_eq!(fleet.troubles("a"), [MemberTrouble::LeftStopped]);
+
+    assert_eq!(fleet.after(LEFTOVER_INTERVAL), "check a");
+    fleet.answer("a", Some(false));
+    assert_eq!(fleet.troubles("a"), []);
+    assert_eq!(fleet.after(LEFTOVER_INTERVAL), "");
+}
+
+#[test]
+fn removing_a_file_that_was_never_valid_causes_a_warning() {
+    let mut fleet = Fixture::new("a=! b=y1 c=z1", false);
+    fleet.plan.request_reload();
+    fleet.step();
+    fleet.plan.scanned(fleet.now, Ok(files("c=z1")));
+    let warned = fleet.plan.advance(fleet.now).into_iter().filter_map(|action| match action {
+        FleetAction::LogUnknownLeftover { name } => Some(name),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(warned), ["a"]);
+}
+
+#[test]
+fn a_watcher_retries_a_refused_reload_each_minute_without_ending_its_alert() {
+    let mut fleet = Fixture::new("a=x1", true);
+    fleet.step();
+    fleet.plan.child_listens("a");
+    assert_eq!(fleet.reload("a=x2"), "reload a");
+    fleet.plan.child_refused_reload("a");
+    let scan_after = |fleet: &mut Fixture, seconds: u64| {
+        assert_eq!(fleet.after(Duration::from_secs(seconds)), "scan");
+        fleet.plan.scanned(fleet.now, Ok(files("a=x2")))
+    };
+
+    assert!(!scan_after(&mut fleet, 30));
+    assert!(scan_after(&mut fleet, 30));
+    assert_eq!(fleet.step(), "reload a");
+    assert_eq!(fleet.troubles("a"), [MemberTrouble::EditRefused(FileRefusal::ByRelay)]);
+
+    fleet.plan.child_reloaded("a", revision("x2"));
+    assert_eq!(fleet.troubles("a"), []);
+    assert!(!scan_after(&mut fleet, 60));
 }
 
 #[test]
