@@ -227,7 +227,7 @@ fn create_file(directory: &Path, path: &Path, text: &str) -> Result<bool, Failur
     };
     if let Err(error) = file.write_all(text.as_bytes()) {
         // The next import would skip a truncated file, which might even be a valid configuration.
-        let _ = fs::remove_file(path);
+        fs::remove_file(path).ok();
         return Err(cannot_write(path, error));
     }
     Ok(true)

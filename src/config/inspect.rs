@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::field::{Field, Yaml};
 use super::{Config, ConfigError, ConfigFile, Location, text};
@@ -42,14 +42,13 @@ pub(super) struct InspectionLog {
 }
 
 impl Inspection {
-    /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file,
-    /// or one that it inherits from, cannot be read.
-    pub fn load(file: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        Ok(ConfigFile::read(file)?.inspect(shard_flag))
-    }
-
     /// Inspects `text`, which is the content of `file`. `env` looks up environment variables.
-    pub fn from_text(text: &str, file: &Path, env: &dyn Fn(&str) -> Option<String>) -> Self {
+    #[cfg(test)]
+    pub fn from_text(
+        text: &str,
+        file: &std::path::Path,
+        env: &dyn Fn(&str) -> Option<String>,
+    ) -> Self {
         let mut texts = ConfigFile::from_text(file.to_owned(), text.to_owned());
         match texts.read_bases(&text::read) {
             Ok(()) => Self::of(&texts, env),

@@ -6,7 +6,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use crate::config::tests::parse;
-use crate::config::{Config, ConfigFile, Inspection, PasswordSource, SinkConfig};
+use crate::config::{Config, ConfigFile, PasswordSource, SinkConfig};
 
 /// Creates a directory with `files`, each of which is a relative path and a text.
 pub(in crate::config) fn directory_with(files: &[(&str, &str)]) -> TempDir {
@@ -103,7 +103,7 @@ fn a_key_that_no_file_has_is_reported_in_the_relays_own_file() {
 fn an_inspection_tells_apart_mistakes_at_the_same_position_of_two_files() {
     let own = format!("max_rate: x\n{TENANT}");
     let directory = directory_with(&[("_base.yaml", "max_delay: x"), ("relay.yaml", own.as_str())]);
-    let inspection = Inspection::load(&directory.path().join("relay.yaml"), None).unwrap();
+    let inspection = ConfigFile::read(&directory.path().join("relay.yaml")).unwrap().inspect(None);
     let errors = Vec::from_iter(inspection.errors.iter().map(|it| relative(&directory, it)));
     assert_eq!(errors.len(), 2, "{errors:?}");
     assert!(errors[0].starts_with("relay.yaml:1:11: `max_rate`"), "{errors:?}");

@@ -55,7 +55,7 @@ pub(super) fn parse_headers(
         let is_default = defaults.headers.iter().any(|(default, _)| *default == name);
         match settings.iter_mut().find(|setting| setting.name == name) {
             Some(shared) => {
-                *shared = HeaderSetting::parse(name, value, /* is_removable */ true)?
+                *shared = HeaderSetting::parse(name, value, /* is_removable */ true)?;
             }
             None => settings.push(HeaderSetting::parse(name, value, is_default)?),
         }
