@@ -78,7 +78,7 @@ fn an_error_names_the_file_that_has_the_mistake() {
         ("\u{feff}name: a\r\n\r\nmax_rate: x\r\n", "_base.yaml:3:11: `max_rate` must be"),
         ("name: a${b", "_base.yaml:1:8: `${` has no closing"),
         ("name: a\nname: b", "_base.yaml:2:1: duplicate key"),
-        ("name: a\n\tb: c", "_base.yaml:2:"),
+        ("name: a\n\tb: c", "_base.yaml:1:7: not valid YAML"),
         ("[a]", "_base.yaml:1:1: `the file` must be a map"),
         (
             "extends: gone.yaml",
