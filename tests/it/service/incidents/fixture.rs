@@ -63,6 +63,8 @@ impl Fixture {
         // `slot_wal_status` has two default rules. The entry above overrides the warning, and this
         // entry the critical rule.
         rules.push(json!({"slot_wal_status": {"severity": "critical", "clear_after": "0s"}}));
+        // The short waits retry parked events so often that this alert would fire after a minute.
+        rules.push(json!({"failures_per_minute": {"enabled": false}}));
         let has_shards = incidents.contains(&Incident::StoppedShard);
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.slot", "orders")
