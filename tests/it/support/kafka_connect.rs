@@ -153,10 +153,6 @@ impl KafkaConnect {
             jvm_options,
         )
         .await;
-        wait_until("the worker to join its group", async || {
-            http::get(worker.port, "/health").await.filter(|(code, _)| *code == 200)
-        })
-        .await;
         for connector in connectors {
             worker.create_connector(connector).await;
         }
@@ -168,6 +164,12 @@ impl KafkaConnect {
     }
 
     pub(crate) async fn create_connector(&self, connector: &Value) {
+        // A new worker listens before it serves its API, and before it has joined its group.
+        wait_until("the worker to be healthy", async || {
+            http::get(self.port, "/health").await.filter(|(code, _)| *code == 200)
+        })
+        .await;
+
         let body = serde_json::json!({"name": connector["name"], "config": connector});
         let answer = self.request("POST", "/connectors", &body.to_string()).await;
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 201), "{answer:?}");
