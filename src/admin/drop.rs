@@ -61,8 +61,7 @@ impl DropPlan {
     /// Fails if the slot is in use or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
-        // The refusal's fix is unfinished, as in "stop that relay first, or remove its state
-        // anyway:", so append the command.
+        // The refusal's fix is unfinished, as in "…, or discard them:", so append the command.
         let fix = failure.known_fix().unwrap_or_default();
         let fix = format!("{fix} `{}`", self.options.command_line(&["--force"]));
         Err(failure.fix(fix))

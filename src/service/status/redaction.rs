@@ -8,7 +8,7 @@
 
 use super::{ActiveStatus, AlertStatus, Attention, Explanation, StatusSnapshot};
 use crate::postgres::monitor::SlotReport;
-use crate::primitives::advice::STATUS;
+use crate::primitives::advice::{CHECK, STATUS};
 use crate::relay::status::state::{
     BlockedDestination, ParkedStatus, RelayStatus, ReportedOrigin, SinkStatus, State,
     StatedFailures,
@@ -176,7 +176,8 @@ fn hide_fix(fix: Option<&mut String>) {
 }
 
 fn hidden_fix() -> String {
-    format!("see the error and its fix with `{STATUS}`, or in the relay's log")
+    // `status` cannot read the token either if the relay's role is locked out of the database.
+    format!("see the error and its fix with `{STATUS}` or `{CHECK}`, or in the relay's log")
 }
 
 #[cfg(test)]

@@ -22,6 +22,10 @@ const UNKNOWN_SOURCES_PROBLEM: &str =
     "may have undelivered events: its relay state does not record its sources";
 
 const RUN_RELAY_FIX: &str = "run the relay until all events are delivered, or discard them:";
+const STOP_CLIENT_FIX: &str = "stop that client first, and any standby, or disconnect it and \
+                               discard its undelivered events:";
+const STOP_RELAY_FIX: &str =
+    "stop that relay first, and any standby, or discard its state and its undelivered events:";
 
 impl RelayToDrop {
     /// Returns the reason not to drop the relay yet, if there is one. `slot_session` is used to
@@ -57,17 +61,12 @@ impl RelayToDrop {
             // If the slot is kept, a client other than pgoutbox may continue to read it.
             if self.drops_slot || application.starts_with("pgoutbox:") {
                 let message = format!("slot `{name}` is in use by {holder}");
-                return Ok(Some(
-                    Failure::fixable(message)
-                        .fix("stop that client first, or terminate its connection:"),
-                ));
+                return Ok(Some(Failure::fixable(message).fix(STOP_CLIENT_FIX)));
             }
         }
         if let Some(holder) = self.polling_process(session).await? {
             let message = format!("the relay with slot `{name}` is running as {holder}");
-            return Ok(Some(
-                Failure::fixable(message).fix("stop that relay first, or remove its state anyway:"),
-            ));
+            return Ok(Some(Failure::fixable(message).fix(STOP_RELAY_FIX)));
         }
         Ok(None)
     }

@@ -114,7 +114,8 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     // could make PostgreSQL restart.
     let client =
         format!("client `pgoutbox:orders` at 127.0.0.1 (PostgreSQL backend pid {walsender_pid})");
-    assert_drop_refuses(&database, &settings, &[&client, "stop that client first"]).await;
+    let expected = [client.as_str(), "stop that client first", "discard its undelivered events"];
+    assert_drop_refuses(&database, &settings, &expected).await;
     assert!(relay.terminate().await.success());
 
     // `drop` refuses while the slot has an undelivered event.
