@@ -1,7 +1,7 @@
 //! Defines [`Config`], the validated configuration that the rest of the crate uses. Its references
 //! to environment variables and files are resolved, and its defaults are filled in.
 //!
-//! [`Config::load`] reads one YAML file, and those that it extends. A mistake in it is a
+//! [`ConfigFile::read`] reads one YAML file, and those that it extends. A mistake in it is a
 //! [`ConfigError`], which names the file, line and column, and suggests a correction for a
 //! misspelled key. No error shows a value that may be a secret.
 //!
@@ -364,6 +364,7 @@ impl Config {
 
     /// Reads and parses the file at `path`, with the process's environment variables. Stops at the
     /// first error.
+    #[cfg(test)]
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
         ConfigFile::read(path)?.parse(shard_flag)
     }
