@@ -157,6 +157,15 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     for shard in &mut shards {
         shard.terminate().await;
     }
-    as_admin(&fixture.settings, "drop", &[]);
+    // This is the only relay, so its drop warns of the jobs that end, and of nothing else.
+    let output = Relay::command(&fixture.settings, "drop", &["--url", &url]);
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success(), "{text}");
+    let warnings = Vec::from_iter(text.lines().filter(|line| line.contains("warning")));
+    assert!(warnings.iter().any(|line| line.contains("retention")), "{text}");
+    assert!(
+        warnings.iter().all(|it| it.contains("retention") || it.contains("schedule")),
+        "{text}"
+    );
     assert_eq!(fixture.query_value("SELECT count(*) FROM pg_replication_slots").await, "0");
 }
