@@ -14,7 +14,8 @@ use clap::Args;
 
 use self::member::RunningMember;
 use super::admin_url::warn_of_other_server;
-use super::screen::{print, print_note};
+use super::prompt::print_warning;
+use super::screen::print;
 use super::{ConfigArgs, duration, output_failure, runtime};
 use crate::admin::drop::{self, DropOptions, DropPlan};
 use crate::config::{Config, Secret, SourceConfig};
@@ -220,7 +221,7 @@ async fn plan_and_apply(
 
 fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        print_note(&format!("warning: {warning}"));
+        print_warning(warning);
     }
 }
 

@@ -162,6 +162,7 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success(), "{text}");
     let warnings = Vec::from_iter(text.lines().filter(|line| line.contains("warning")));
+    assert!(warnings.iter().all(|line| line.starts_with("warning: this ")), "{text}");
     assert!(warnings.iter().any(|line| line.contains("retention")), "{text}");
     assert!(
         warnings.iter().all(|it| it.contains("retention") || it.contains("schedule")),
