@@ -3,6 +3,8 @@
 //! The limits apply only to a release build, because an unoptimized one needs several times as
 //! much. Any build must get through the outage without a restart.
 
+use std::io::{self, Write as _};
+
 use bytesize::ByteSize;
 use serde_json::json;
 
@@ -70,7 +72,12 @@ async fn the_relays_stay_within_the_memory_that_check_predicts() {
     }
     let all_pids = pids.iter().copied().chain([fleet.supervisor.pid()]);
     let total = ByteSize(all_pids.map(private_memory).sum());
-    eprintln!("without the broker, all have {total}, and `check` has predicted {prediction}");
+    // The test harness would hide the output of `eprintln!` unless the test fails.
+    writeln!(
+        io::stderr(),
+        "without the broker, all have {total}, and `check` has predicted {prediction}"
+    )
+    .unwrap();
     if IS_RELEASE_BUILD {
         assert!(total < prediction, "{total} exceeds the prediction of {prediction}");
     }
