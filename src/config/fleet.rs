@@ -187,6 +187,18 @@ impl FleetDirectory {
     }
 }
 
+impl FleetMember {
+    /// Whether this member's file exists and has the PostgreSQL slot `slot`, on any server. Fails
+    /// if the file exists but cannot be used, so that its slot is unknown.
+    pub fn has_slot(&self, slot: &str) -> Result<bool, ConfigError> {
+        if !is_listed(&self.path()) {
+            return Ok(false);
+        }
+        let config = ConfigFile::read_member(self)?.parse(/* shard_flag */ None)?;
+        Ok(config.source.postgres().is_some_and(|source| source.slot.as_deref() == Some(slot)))
+    }
+}
+
 /// Fails if a reload from `running` to `next` would move a member to a stream that another file in
 /// its directory has. A member that keeps its stream is not refused for another file's mistake.
 pub fn require_free_stream(running: &Config, next: &Config) -> Result<(), Failure> {

@@ -8,7 +8,8 @@ use super::{Config, PostgresConfig, SourceConfig, SourceMode};
 /// Identifies the slot or lease that a relay competes for, without any secret. Of two relays with
 /// the same key, whichever becomes active consumes the events of both.
 ///
-/// Servers are compared by the names that the files give them, without asking DNS.
+/// Servers are compared by the names that the files give them, without asking DNS. Different keys
+/// therefore do not prove that the streams differ.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamKey(pub String);
 

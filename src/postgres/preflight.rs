@@ -63,7 +63,7 @@ use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::state::Source;
 use crate::postgres::store::extra_row::pause::PauseFollower;
 use crate::postgres::store::shards::members::{Member, Members};
-use crate::postgres::store::{RelayView, lease, shards};
+use crate::postgres::store::{RelayView, deployment, lease, shards};
 use crate::postgres::table::{Catalog, CatalogCache};
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
@@ -195,6 +195,13 @@ impl Preflight {
         self.findings.push(server);
         // Nothing below makes sense on a server that cannot serve a relay at all.
         if !is_suitable {
+            return Ok(());
+        }
+
+        // A refused member gets no view, so that it does not join the instances of the other relay.
+        let permission = deployment::check_member_may_use_slot(context.session, context.config);
+        if let Err(failure) = Box::pin(permission).await {
+            self.findings.push(Finding::from_failure("directory", &failure));
             return Ok(());
         }
 

@@ -38,7 +38,7 @@
 //! | `resend_job` | A resend's request and progress |
 //! | `session` | The writes of a running session |
 //! | `backlog` | What has not been sent |
-//! | `deployment` | Whether a trial may use a slot and its state |
+//! | `deployment` | Whether a trial or a fleet's member may use a slot and its state |
 //! | `shards` | The members of a set of shards, and their consistency |
 //! | `sample` | All that the monitor reads from `pgoutbox.relay`, in one statement |
 

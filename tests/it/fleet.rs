@@ -8,6 +8,7 @@ mod tenant;
 mod alerts;
 mod changes;
 mod commands;
+mod copied_file;
 mod endpoint;
 mod faults;
 mod memory;

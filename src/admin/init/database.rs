@@ -52,7 +52,7 @@ use crate::postgres::setup::live::{self, RelayRole};
 use crate::postgres::setup::statements::{grants, outbox_grant, schema_grant};
 use crate::postgres::store::relay_row::{missing, relays};
 use crate::postgres::store::shards::members::Member;
-use crate::postgres::store::{format, shards};
+use crate::postgres::store::{deployment, format, shards};
 use crate::postgres::table::CatalogCache;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -87,6 +87,7 @@ pub(super) async fn run_steps(
         // This fails if a newer release has written the stored state, before anything is changed.
         format::refuse_newer(session, slot).await?;
     }
+    Box::pin(deployment::check_member_may_use_slot(session, config)).await?;
 
     let context = Context { config, settings, session, catalog_cache: &CatalogCache::default() };
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };

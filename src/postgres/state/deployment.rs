@@ -27,6 +27,10 @@ const DIGEST_BYTES: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Deployment {
     pub kind: DeploymentKind,
+    /// The `name` of the configured relay. It is `None` for a trial, and if an earlier release
+    /// wrote the record last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay_name: Option<String>,
     sinks: Vec<RecordedSink>,
 }
 
@@ -60,12 +64,13 @@ impl Deployment {
             None => DeploymentKind::Configured,
         };
         let sinks = config.sinks.iter().map(|(name, sink)| RecordedSink::new(name, sink));
-        Self { kind, sinks: sinks.collect() }
+        let relay_name = (kind == DeploymentKind::Configured).then(|| config.name.clone());
+        Self { kind, relay_name, sinks: sinks.collect() }
     }
 
     /// Returns a deployment of which nothing is known.
     pub fn unknown() -> Self {
-        Self { kind: DeploymentKind::Unknown, sinks: Vec::new() }
+        Self { kind: DeploymentKind::Unknown, relay_name: None, sinks: Vec::new() }
     }
 
     /// Guesses the deployment from the sinks in the latest receipts, for a relay of an earlier
@@ -74,7 +79,7 @@ impl Deployment {
     pub fn inferred_from_receipts(sink_names: BTreeSet<String>) -> Self {
         if sink_names.len() == 1 && sink_names.contains(STDOUT) {
             let sinks = vec![RecordedSink::new(STDOUT, &SinkConfig::Stdout)];
-            return Self { kind: DeploymentKind::Unknown, sinks };
+            return Self { sinks, ..Self::unknown() };
         }
         let unknown_sink = |name| RecordedSink {
             name,
@@ -82,7 +87,7 @@ impl Deployment {
             address_digest: String::new(),
         };
         let sinks = sink_names.into_iter().map(unknown_sink).collect();
-        Self { kind: DeploymentKind::Unknown, sinks }
+        Self { sinks, ..Self::unknown() }
     }
 
     /// Whether some sink is known to do more than print.

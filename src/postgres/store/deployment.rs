@@ -7,6 +7,9 @@
 //! `run --url` decides before it starts whether it may use a stored position, but a production
 //! relay of the same name can be set up later. So every session checks again, while it holds the
 //! lock on the relay's row in `pgoutbox.relay`.
+//!
+//! Likewise, a fleet's member must not use the state of another file in its directory. Only the
+//! database can tell that two addresses lead to it, so the deployment records the relay's name.
 
 use tracing::warn;
 
@@ -17,11 +20,13 @@ use super::receipts::schema::ReceiptAccess;
 use super::relay_row::stored::StoredState;
 use super::relay_row::view::RelayView;
 use super::relay_row::write::StateTransaction;
-use crate::config::{Config, PostgresConfig};
+use crate::config::{Config, FleetMember, PostgresConfig};
 use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::slot;
 use crate::postgres::state::{Deployment, DeploymentKind, State};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
+use crate::primitives::shell;
 
 impl StoredState {
     /// Returns the recorded deployment. If an earlier release wrote the state, there is none, and
@@ -80,13 +85,63 @@ pub async fn check_trial_may_use_state(
         .fix("stop this command and run it again, which shows the events without consuming them"))
 }
 
+/// Reads the stored state of a fleet's member, and applies [`check_member_may_use_state`] to it.
+/// Reads nothing for any other relay.
+pub async fn check_member_may_use_slot(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+) -> Result<(), Failure> {
+    let (Some(_), Some(slot)) = (&config.member, &config.source.slot) else { return Ok(()) };
+    match StoredState::read(session, slot).await {
+        Ok(Some(stored)) => check_member_may_use_state(config, &stored),
+        // Nobody can use an unreadable state, and the steps that need it explain that failure.
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
+/// Fails if this process is a fleet's member, and the relay that has set up or last run `stored` is
+/// another file of its directory that still has the slot. A renamed file therefore passes.
+fn check_member_may_use_state(
+    config: &Config<PostgresConfig>,
+    stored: &StoredState,
+) -> Result<(), Failure> {
+    let Some(member) = &config.member else { return Ok(()) };
+    // A state that was restored from a dump names the relay of another database.
+    let deployment = stored.recorded_deployment().filter(|_| stored.is_trusted);
+    let owner_name = deployment.and_then(|it| it.relay_name.as_deref());
+    let owner = owner_name.and_then(|name| FleetMember::new(&member.directory, name).ok());
+    let Some(owner) = owner.filter(|owner| owner.name != member.name) else { return Ok(()) };
+
+    let slot = &stored.row.slot;
+    let ownership = format!("slot `{slot}` belongs to `{}.yaml`", owner.name);
+    let directory = shell::command([member.directory.to_string_lossy()]);
+    let reload = format!("pgoutbox reload -c {directory}");
+    match owner.has_slot(slot) {
+        Ok(false) => Ok(()),
+        Ok(true) => {
+            let message = format!("{ownership}, so this relay would consume that one's events");
+            Err(Failure::fixable(message).fix(format!(
+                "give `{}.yaml` its own `source.postgres.slot` and `source.postgres.publication`, \
+                 run `{INIT} --url ADMIN --existing skip` (or `send`, to deliver the existing rows \
+                 too), and then `{reload}`; to keep only one relay, remove the other file without \
+                 dropping it",
+                member.name
+            )))
+        }
+        Err(error) => Err(Failure::fixable(format!("{ownership}, which cannot be used: {error}"))
+            .fix(format!("correct or remove `{}.yaml`, and run `{reload}`", owner.name))),
+    }
+}
+
 /// Records in `state` that this process takes the relay over, and logs a change of the sinks.
+/// Fails if the relay belongs to another file of this process's directory.
 pub async fn record_takeover(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
     stored: &StoredState,
     state: &mut State,
 ) -> Result<(), Failure> {
+    check_member_may_use_state(config, stored)?;
     let mut own = Deployment::of(config);
     if let Some(previous) = stored.recorded_deployment()
         && !previous.has_same_sinks(&own)
