@@ -21,7 +21,7 @@ use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::setup::teardown::{self, RelayToDrop};
 use crate::postgres::store::extra_row::incomplete;
 use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{StoredState, resend_job, shards};
+use crate::postgres::store::{StoredState, deployment, resend_job, shards};
 use crate::primitives::advice::DROP;
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
@@ -92,6 +92,10 @@ async fn plan_with_session(
     let settings = Settings::from_config(config)?;
     let source = &config.source;
     let requested_slot = options.slot.as_deref();
+    if requested_slot.is_none() {
+        // A copied file must not drop the slot of its original.
+        Box::pin(deployment::check_member_may_use_slot(&session, config)).await?;
+    }
     let set = requested_slot.or(source.sharding.set_name.as_deref());
     let members = match requested_slot {
         Some(set) => Members::read(&session, set).await?,

@@ -24,6 +24,7 @@ async fn a_copy_is_refused_until_it_has_its_own_slot(server: Server) {
 
     // The slot is free, and only `init` has named its relay.
     refusal_of(&files, &["init", "--name", "copy", "--url", &admin_url]);
+    refusal_of(&files, &["drop", "--name", "copy", "--url", &admin_url, "--force"]);
     let refusal = refusal_of(&files, &["check", "--name", "copy"]);
 
     let mut fleet = Fleet::start(&files, &[]);
