@@ -66,11 +66,16 @@ impl Process {
     }
 
     /// Sends a signal, given by its name without `SIG`. `CONT` is repeated until the process is no
-    /// longer stopped (state `T`).
+    /// longer stopped (state `T`), and `STOP` returns only once it is.
     pub(crate) fn signal(&self, signal: &str) {
         send_signal(self.pid(), signal);
         while signal == "CONT" && self.state() == Some('T') {
             send_signal(self.pid(), signal);
+        }
+        // A process keeps running until one of its threads takes the signal, and could read another
+        // request meanwhile.
+        while signal == "STOP" && matches!(self.state(), Some('R' | 'S' | 'D')) {
+            std::thread::park_timeout(Duration::from_millis(1));
         }
     }
 
