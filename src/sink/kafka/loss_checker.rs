@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::admin::{
     ADMIN_TIMEOUT, MAX_PARTITIONS_PER_REQUEST, Reader, TopicLookup, look_up_topics,
 };
+use super::error::client_creation_failed;
 use super::shared::Shared;
 use super::topic::{Topic, Topics};
 use crate::primitives::sabotage;
@@ -41,6 +42,15 @@ struct Expectation {
     offset: i64,
 }
 
+/// What the earlier readings have left, so that a lasting fault is logged only once.
+#[derive(Default)]
+struct Faults {
+    /// The number of consecutive readings that reached no broker.
+    unanswered_readings: u32,
+    /// Whether the last reading could not create its client.
+    lacks_client: bool,
+}
+
 /// Starts the thread that checks the topics in `shared`. It ends once the sink is gone.
 pub(super) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
     let sink = Arc::downgrade(shared);
@@ -52,7 +62,7 @@ pub(super) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
 
 fn run(sink: &Weak<Shared>) {
     let mut next_reading = Instant::now() + READING_INTERVAL.min(sabotage::max_wait());
-    let mut unanswered_readings = 0;
+    let mut faults = Faults::default();
     while let Some(shared) = sink.upgrade() {
         let has_new_receipts = adopt_receipts(&shared);
         if has_new_receipts {
@@ -66,7 +76,7 @@ fn run(sink: &Weak<Shared>) {
         if now < next_reading {
             thread::park_timeout(next_reading - now);
         } else if is_connected {
-            let interval = check_ends(sink, &mut unanswered_readings).unwrap_or(READING_INTERVAL);
+            let interval = check_ends(sink, &mut faults).unwrap_or(READING_INTERVAL);
             next_reading = Instant::now() + interval.min(sabotage::max_wait());
         } else {
             // The sink wakes this thread when it connects.
@@ -109,8 +119,7 @@ fn adopt_receipts(shared: &Shared) -> bool {
 
 /// Reads the ends of all partitions that should have records, and passes them to their topics.
 /// Returns the time until the next reading, or `None` if this one did not take place.
-/// `unanswered_readings` counts the consecutive readings that reached no broker.
-fn check_ends(sink: &Weak<Shared>, unanswered_readings: &mut u32) -> Option<Duration> {
+fn check_ends(sink: &Weak<Shared>, faults: &mut Faults) -> Option<Duration> {
     let shared = sink.upgrade()?;
     let expectations = expectations(&shared.topics());
     if expectations.is_empty() {
@@ -119,13 +128,29 @@ fn check_ends(sink: &Weak<Shared>, unanswered_readings: &mut u32) -> Option<Dura
     let cluster_id = shared.cluster.get().map(|cluster| cluster.id.clone());
     let name = shared.name.clone();
     // A new client has no outdated metadata, and holds no connection between readings.
-    let client = shared.create_offset_reader().ok()?;
+    let client = match shared.create_offset_reader() {
+        Ok(client) => client,
+        // librdkafka refuses some properties for a consumer that it accepts for a producer.
+        Err(error) => {
+            if !faults.lacks_client {
+                tracing::warn!(
+                    sink = %name,
+                    failure = %client_creation_failed(&error),
+                    "the check for lost records cannot start, so a loss on an idle partition may \
+                     go unnoticed; make the sink's `properties` valid for a consumer too"
+                );
+            }
+            faults.lacks_client = true;
+            return None;
+        }
+    };
+    faults.lacks_client = false;
     // A strong reference would keep a stopped sink alive during the requests.
     drop(shared);
 
     let Some(ends) = read_ends(&client, &expectations) else {
-        *unanswered_readings += 1;
-        if *unanswered_readings == UNANSWERED_READINGS_TO_WARN {
+        faults.unanswered_readings += 1;
+        if faults.unanswered_readings == UNANSWERED_READINGS_TO_WARN {
             tracing::warn!(
                 sink = %name,
                 "an additional connection to Kafka gets no answer, so a loss of records on an idle \
@@ -134,7 +159,7 @@ fn check_ends(sink: &Weak<Shared>, unanswered_readings: &mut u32) -> Option<Dura
         }
         return None;
     };
-    *unanswered_readings = 0;
+    faults.unanswered_readings = 0;
 
     // The same addresses may lead to another cluster by now. Its ID is fetched only if it matters,
     // because the client library leaks its memory each time.

@@ -22,6 +22,15 @@ const DEFAULT_BATCH_BYTES: u32 = 1_000_000;
 /// closes the connection. Nothing else detects a connection that a firewall has silently dropped.
 const DEFAULT_SOCKET_TIMEOUT_MS: u32 = 18_000;
 
+/// The default for `connections.max.idle.ms`. A load balancer or NAT gateway silently forgets an
+/// idle connection, Azure's after four minutes, and the next request then waits for the socket
+/// timeout. TCP keepalives do not prevent that, because Linux by default sends the first after two
+/// hours.
+///
+/// librdkafka reports no error when it closes such a connection, and a producer keeps its ID and
+/// sequence numbers.
+const DEFAULT_MAX_IDLE_MS: u32 = 180_000;
+
 /// How many requests can be pending on a connection: five in flight, and one waiting in the client.
 /// A broker answers them one at a time, and may take `request.timeout.ms` for each.
 pub(super) const MAX_PENDING_REQUESTS: u32 = 6;
@@ -64,6 +73,7 @@ pub(super) fn client(
         .set("linger.ms", "0")
         .set("socket.keepalive.enable", "true")
         .set("socket.timeout.ms", socket_timeout.to_string())
+        .set("connections.max.idle.ms", DEFAULT_MAX_IDLE_MS.to_string())
         // Keep this short, because it delays the events after a broker has come back.
         .set("reconnect.backoff.max.ms", "2000")
         .set("enable.metrics.push", "false")
@@ -294,6 +304,15 @@ mod tests {
             assert!((min_socket_ms..=max_socket_ms).contains(&socket), "{socket}");
             assert!(MAX_PENDING_REQUESTS * request < socket, "{request} of {socket}");
         }
+    }
+
+    #[test]
+    fn idle_connections_close_within_four_minutes_unless_the_user_decides() {
+        let name = "connections.max.idle.ms";
+        let default = producer(&client(&[]), ANY_BYTES, ANY_BYTES);
+        let max_idle_ms: u32 = number(&default, name).unwrap();
+        assert!((1..240_000).contains(&max_idle_ms), "{max_idle_ms}");
+        assert_eq!(client(&[(name, "0")]).get(name), Some("0"));
     }
 
     #[test]

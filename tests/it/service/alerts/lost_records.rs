@@ -23,6 +23,7 @@ on_postgres!(
     a_standby_that_takes_over_reports_a_loss,
     retention_compaction_and_an_open_transaction_are_no_loss,
     a_move_to_another_cluster_is_no_loss,
+    a_check_that_cannot_start_is_logged,
 );
 
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(60);
@@ -141,6 +142,16 @@ async fn a_move_to_another_cluster_is_no_loss(server: Server) {
 
     outbox.recreate("canary").await;
     outbox.expect_only_loss(&mut Relay::streaming(&settings).await, "canary").await;
+}
+
+async fn a_check_that_cannot_start_is_logged(server: Server) {
+    let mut outbox = Outbox::new(server, &kafka_brokers(), &["order"]).await;
+    // Only a consumer needs this to exceed its fetch size.
+    let property = "receive.message.max.bytes";
+    let settings = outbox.settings.clone().with_kafka_property(property, "100000");
+
+    let mut relay = outbox.deliver(&settings, &["order"]).await;
+    relay.wait_for_log(&["the check for lost records cannot start", property]).await;
 }
 
 /// An initialized outbox, whose events go to the topic of their aggregate type.

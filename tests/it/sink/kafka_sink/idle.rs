@@ -28,6 +28,29 @@ async fn a_standby_without_topics_reconnects_after_an_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn closing_an_idle_connection_is_no_outage_and_repeats_no_event() {
+    let broker = Broker::shared();
+    let topic = broker.create_topic(1, &[]).await;
+    let properties = [("connections.max.idle.ms".to_owned(), Secret::new("1000"))].into();
+    let config = KafkaConfig { properties, ..broker.sink_config() };
+    let mut driver = setup::start_with_config(&config, &[&topic]).await.expect("the sink starts");
+    driver.push([event(&topic, "k", vec![0])]);
+    driver.run_until_settled().await;
+    let resets = driver.resets;
+
+    // librdkafka looks for idle connections once a second.
+    driver.run_for(Duration::from_secs(3)).await;
+    assert!(driver.is_connected());
+    assert_eq!(driver.blocked_code(None), None);
+
+    driver.push([event(&topic, "k", vec![1])]);
+    driver.run_until_settled().await;
+    assert_eq!(driver.resets, resets, "the producer must be the same");
+    assert_eq!(broker.read(&topic), [(0, vec![0]), (0, vec![1])]);
+    driver.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_idle_topic_is_created_only_for_its_next_event() {
     tokio::join!(delete_idle_topic(None), delete_idle_topic(Some(CreateTopics::default())));
 }
