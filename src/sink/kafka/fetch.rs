@@ -20,6 +20,7 @@ use rdkafka::bindings as native;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::message::BorrowedMessage;
 
 use super::admin::{self, Reader};
 use super::tails::Record;
@@ -214,6 +215,13 @@ impl Drop for Event {
         // SAFETY: the event is ours, and nothing borrows from it any longer.
         unsafe { native::rd_kafka_event_destroy(self.0.as_ptr()) };
     }
+}
+
+/// Returns the content of a message from rdkafka's consumer, whose own accessor for headers panics
+/// on a name that is not UTF-8.
+pub(super) fn content<'a>(message: &'a BorrowedMessage<'_>) -> Record<'a> {
+    // SAFETY: the pointer refers to a message of librdkafka for as long as `message` is borrowed.
+    unsafe { record(&*message.ptr()) }
 }
 
 /// Returns the content of a message. Headers that cannot be parsed are left out.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{BorrowedMessage, Headers, Message};
+use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -27,7 +27,8 @@ use super::admin::QuietContext;
 use super::cluster::{ErrorContext, run_blocking};
 use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
-use super::{ORIGINAL_TIMESTAMP_HEADER, error, partition, properties, retention};
+use super::tails::Record;
+use super::{ORIGINAL_TIMESTAMP_HEADER, error, fetch, partition, properties, retention};
 use crate::config::KafkaConfig;
 use crate::primitives::failure::Failure;
 
@@ -366,15 +367,16 @@ impl TopicLogs {
 
 impl TopicRecord {
     fn of(message: &BorrowedMessage<'_>, wanted: &WantedHeaders) -> Self {
+        let content = fetch::content(message);
         let header = |name: &str| {
-            let mut headers = message.headers().into_iter().flat_map(Headers::iter);
-            headers.find(|header| header.key == name)?.value
+            let (_, value) = content.headers.iter().find(|(other, _)| *other == name.as_bytes())?;
+            *value
         };
         let text = |name: &&str| Some(String::from_utf8_lossy(header(name)?).into_owned());
         Self {
             partition: message.partition().cast_unsigned(),
             offset: message.offset(),
-            time: original_timestamp(message).or_else(|| message.timestamp().to_millis()),
+            time: original_timestamp(&content).or_else(|| message.timestamp().to_millis()),
             timestamp: message.timestamp().to_millis(),
             key: message.key().map(<[u8]>::to_vec),
             id: wanted.ids.iter().find_map(|name| header(name)).map(<[u8]>::to_vec),
@@ -385,10 +387,10 @@ impl TopicRecord {
 
 /// Returns the time in the record's [`ORIGINAL_TIMESTAMP_HEADER`], if it has a valid one. The relay
 /// adds that header after the route's own, so the last one of that name counts.
-fn original_timestamp(message: &BorrowedMessage<'_>) -> Option<i64> {
-    let headers = message.headers()?.iter();
-    let value = headers.filter(|header| header.key == ORIGINAL_TIMESTAMP_HEADER).last()?.value?;
-    retention::parse_original_timestamp(value)
+fn original_timestamp(record: &Record<'_>) -> Option<i64> {
+    let wanted = ORIGINAL_TIMESTAMP_HEADER.as_bytes();
+    let (_, value) = record.headers.iter().rfind(|(name, _)| *name == wanted)?;
+    retention::parse_original_timestamp((*value)?)
 }
 
 /// Returns for each span the offset of its first record at or after `time_ms`, or its end if it has

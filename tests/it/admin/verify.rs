@@ -45,6 +45,7 @@ mod missing_events;
 mod skipped_rows;
 mod held_table;
 mod open_transaction;
+mod foreign_headers;
 
 use serde_json::Value;
 

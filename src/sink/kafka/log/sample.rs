@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::KafkaError;
-use rdkafka::message::{BorrowedMessage, Headers, Message};
+use rdkafka::message::{BorrowedMessage, Message};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -15,7 +15,7 @@ use crate::primitives::failure::Failure;
 use crate::sink::RecordOffset;
 use crate::sink::kafka::admin::QuietContext;
 use crate::sink::kafka::cluster::run_blocking;
-use crate::sink::kafka::error;
+use crate::sink::kafka::{error, fetch};
 
 /// Records are passed to the caller in batches. A batch ends with the record that takes it to this
 /// size or beyond.
@@ -182,13 +182,15 @@ impl WholeRecord {
     }
 
     fn of(message: &BorrowedMessage<'_>) -> Self {
-        let headers = message.headers().into_iter().flat_map(Headers::iter);
+        let headers = fetch::content(message).headers.into_iter().map(|(name, value)| {
+            (String::from_utf8_lossy(name).into_owned(), value.map(<[u8]>::to_vec))
+        });
         Self {
             partition: message.partition().cast_unsigned(),
             offset: message.offset(),
             key: message.key().map(<[u8]>::to_vec),
             value: message.payload().map(<[u8]>::to_vec),
-            headers: headers.map(|it| (it.key.to_owned(), it.value.map(<[u8]>::to_vec))).collect(),
+            headers: headers.collect(),
         }
     }
 
