@@ -317,7 +317,6 @@ metadata:
     tier: common
   annotations:
     helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
     helm.sh/hook-weight: "0"
 spec:
   backoffLimit: 1
@@ -555,7 +554,6 @@ metadata:
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
     helm.sh/hook-weight: "-2"
 spec:
   backoffLimit: 1

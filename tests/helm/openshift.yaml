@@ -289,7 +289,6 @@ metadata:
     argocd.argoproj.io/hook: Sync
     helm.sh/hook: post-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
     helm.sh/hook-weight: "10"
 spec:
   backoffLimit: 1

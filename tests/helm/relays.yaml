@@ -317,7 +317,6 @@ metadata:
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
     helm.sh/hook-weight: "0"
 spec:
   backoffLimit: 1
@@ -398,7 +397,6 @@ metadata:
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
     helm.sh/hook-weight: "-2"
 spec:
   backoffLimit: 0

@@ -93,7 +93,8 @@ def test_an_invalid_configuration_is_rolled_back(world):
     names = {pod.name for pod in world.install()}
     invalid = world.config(no_such_setting=1)
     result = world.try_helm("upgrade", "--rollback-on-failure", config=invalid)
-    assert result.returncode and "no_such_setting" in result.stdout, result.stdout
+    log = world.namespace.failed_hook_log(result, "pgoutbox-init")
+    assert "no_such_setting" in log, log
     assert {pod.name for pod in world.verify()} == names
 
 

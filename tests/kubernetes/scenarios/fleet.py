@@ -78,7 +78,8 @@ def test_adding_a_tenant_restarts_no_pod(world):
     # A mistake must not reach the pods, even without the hook `init`.
     mistyped = {**tenants.relays, "acme": {**tenants.relays["acme"], "no_such_setting": 1}}
     result = world.try_helm("upgrade", **tenants.values(relays=mistyped, init={"enabled": False}))
-    assert result.returncode and "no_such_setting" in result.stdout, result.stdout
+    log = world.namespace.failed_hook_log(result, "pgoutbox-validate")
+    assert "no_such_setting" in log, log
 
     tenants.add("initech")
     world.helm("upgrade", **tenants.values())

@@ -23,17 +23,27 @@ def test_existing_rows_are_sent(world):
 def test_existing_rows_fail_an_install_that_makes_no_choice(world):
     write_rows_before_the_install(world)
     result = world.try_helm("install", init={"enabled": True, "args": AS_ADMIN})
-    assert result.returncode and "--existing send" in result.stdout, result.stdout
+    log = world.namespace.failed_hook_log(result, "pgoutbox-init")
+    assert "--existing send" in log, log
     assert not world.webhook.arrivals
 
 
 def test_a_failed_hook_ends_the_install_with_its_reason(world):
     world.set_admin_password("wrong")
     result = world.try_helm("install")
-    assert result.returncode and "password authentication failed" in result.stdout, result.stdout
+    log = world.namespace.failed_hook_log(result, "pgoutbox-init")
+    assert "password authentication failed" in log, log
     # The Job has given up by itself, so Helm has not waited for its timeout.
     conditions = world.namespace.get("job", "pgoutbox-init")["status"]["conditions"]
     assert conditions[0]["reason"] == "BackoffLimitExceeded"
+
+
+def test_helm_prints_the_log_of_a_hook_that_asks_for_it(world):
+    world.set_admin_password("wrong")
+    annotations = {"helm.sh/hook-output-log-policy": "hook-failed"}
+    init = {"enabled": True, "args": AS_ADMIN, "annotations": annotations}
+    result = world.try_helm("install", init=init)
+    assert result.returncode and "password authentication failed" in result.stdout, result.stdout
 
 
 def test_the_notes_show_the_log_of_every_relay(world):

@@ -31,7 +31,8 @@ def test_a_failed_install_keeps_the_slot_that_it_has_found(world):
 def test_a_failed_install_does_not_block_the_next(world):
     world.set_admin_password("wrong")
     result = world.try_helm("upgrade", *PIPELINE_FLAGS)
-    assert result.returncode and "password authentication failed" in result.stdout, result.stdout
+    log = world.namespace.failed_hook_log(result, "pgoutbox-init")
+    assert "password authentication failed" in log, log
 
     world.set_admin_password(ADMIN_PASSWORD)
     world.helm("upgrade", *PIPELINE_FLAGS)

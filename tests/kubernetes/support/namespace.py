@@ -113,6 +113,11 @@ class Namespace:
                 "logs", f"job/{name}"
             )
 
+    def failed_hook_log(self, result, job):
+        """Returns the log of the Job that a failed Helm command names, as the manual reads it."""
+        assert result.returncode and job in result.stdout, result.stdout
+        return self.kubectl("logs", f"job/{job}")
+
     def pods(self):
         return [Pod.from_object(item) for item in self.get("pods", "-l", RELAYS)["items"]]
 

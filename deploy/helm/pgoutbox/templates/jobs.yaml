@@ -2,14 +2,16 @@
        exist when it runs. All three have the same phases. It takes a map with `root`, `suffix`,
        `phases`, `weight`, `annotations`, `container`, `args`, `env`, `backoffLimit` and, with
        `relays`, their `files`. `annotations` replace the chart's, and an empty `helm.sh/hook` among
-       them makes all three ordinary objects. */}}
+       them makes all three ordinary objects.
+
+       `helm.sh/hook-output-log-policy` is no default, because Flux's helm-controller panics on it
+       (fluxcd/helm-controller#1562). A chart cannot tell that Flux installs it from another cluster. */}}
 {{- define "pgoutbox.hook" -}}
 {{- $name := printf "%s-%s" (include "pgoutbox.name" .root) .suffix }}
 {{- $defaults := dict
   "helm.sh/hook" .phases
   "helm.sh/hook-weight" (toString .weight)
-  "helm.sh/hook-delete-policy" "before-hook-creation"
-  "helm.sh/hook-output-log-policy" "hook-succeeded,hook-failed" }}
+  "helm.sh/hook-delete-policy" "before-hook-creation" }}
 {{- $annotations := mergeOverwrite $defaults (.annotations | default dict) }}
 {{- if not (get $annotations "helm.sh/hook") }}{{ $_ := unset $annotations "helm.sh/hook" }}{{ end }}
 {{- $prerequisite := mergeOverwrite (omit $annotations "helm.sh/hook-output-log-policy") (dict

@@ -41,6 +41,17 @@ fn the_chart_has_no_symbolic_link() {
     }
 }
 
+/// Flux's helm-controller panics on a hook with this annotation.
+#[test]
+fn no_hook_asks_helm_for_its_log() {
+    for release in ["flux", "full", "openshift", "relays", "shards"] {
+        for object in rendered_objects(release) {
+            let annotations = &object["metadata"]["annotations"];
+            assert_eq!(annotations.get("helm.sh/hook-output-log-policy"), None, "{release}");
+        }
+    }
+}
+
 #[test]
 fn labels_are_valid_for_a_long_version_with_a_plus() {
     let valid_value = Regex::new("^[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?$").unwrap();
