@@ -76,7 +76,7 @@ use self::config_args::ConfigArgs;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::stderr::{self, Stderr};
 use crate::primitives::terminal::escape;
-use crate::primitives::unit::parse_duration;
+use crate::primitives::unit::{MAX_DURATION, at_most, parse_duration};
 use crate::report::finding::format_fix_lines;
 
 const EXAMPLES: &str = "\
@@ -255,8 +255,10 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 }
 
 /// Parses the value of a duration option for clap.
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("expected a number with a unit, such as `90s` or `2m`")
+fn duration(text: &str) -> Result<Duration, String> {
+    let expected = "expected a number with a unit, such as `90s` or `2m`";
+    let duration = parse_duration(text).ok_or(expected)?;
+    at_most(duration, MAX_DURATION)
 }
 
 /// Returns the address at which a client on the same host reaches a listener. A wildcard becomes

@@ -303,11 +303,7 @@ fn parse_count_up_to(field: &Field<'_>, max: u32) -> Result<u32, ConfigError> {
 
 /// Parses a duration from `min` to [`MAX_DURATION`].
 fn parse_duration_at_least(field: &Field<'_>, min: Duration) -> Result<Duration, ConfigError> {
-    let duration = field.duration_at_least(min)?;
-    if duration > MAX_DURATION {
-        return Err(field.invalid("must be at most 3650d"));
-    }
-    Ok(duration)
+    field.duration_between(min, MAX_DURATION)
 }
 
 fn parse_sweep_delays(field: &Field<'_>) -> Result<Vec<Duration>, ConfigError> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::expand::ParseContext;
 use super::{ConfigError, Location, Secret, TemplatePart, TemplateText, most_similar, yaml};
-use crate::primitives::unit::{parse_bytes, parse_duration, show_bytes};
+use crate::primitives::unit::{MAX_DURATION, at_most, parse_bytes, parse_duration, show_bytes};
 
 // These units, in bytes, are for the limits of `Field::bytes_between`.
 pub(super) const KIB: usize = 1 << 10;
@@ -231,12 +231,21 @@ impl<'a> Field<'a> {
     }
 
     pub(super) fn duration_at_least(&self, min: Duration) -> Result<Duration, ConfigError> {
+        self.duration_between(min, MAX_DURATION)
+    }
+
+    /// Reads a duration from `min` to `max` inclusive.
+    pub(super) fn duration_between(
+        &self,
+        min: Duration,
+        max: Duration,
+    ) -> Result<Duration, ConfigError> {
         let requirement = "must be a duration, as in `30s`, `250ms` or `5m`";
         let duration = self.parse_text(requirement, parse_duration)?;
         if duration < min {
             return Err(self.invalid(&format!("must be at least {min:?}")));
         }
-        Ok(duration)
+        at_most(duration, max).map_err(|requirement| self.invalid(&requirement))
     }
 
     /// Reads a size such as `8MiB` as a number of bytes, from `min` to `max` inclusive.

@@ -155,9 +155,14 @@ pub enum Origin {
     None,
 }
 
+fn parse_wal_sender_timeout(field: &Field<'_>) -> Result<Duration, ConfigError> {
+    // PostgreSQL keeps the milliseconds in an `i32`, which overflows during the 25th day.
+    let max = Duration::from_secs(24 * 24 * 60 * 60);
+    field.duration_between(Duration::from_secs(1), max)
+}
+
 pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError> {
     let fields = field.map_with_keys(&KEYS)?;
-    let min_wal_sender_timeout = Duration::from_secs(1);
     let messages = fields.read("messages", logical::parse_messages)?.unwrap_or_default();
     let allows_no_tables = !messages.is_empty();
     let (tables, patterns) = fields.read_or("tables", "[public.outbox]", |field| {
@@ -229,8 +234,7 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         // In polling mode, each query already yields a batch of events, so the sink need not wait
         // to form one.
         batches_adaptively: fixed_batch_delay.is_none() && mode == SourceMode::Wal,
-        wal_sender_timeout: fields
-            .read("wal_sender_timeout", |field| field.duration_at_least(min_wal_sender_timeout))?,
+        wal_sender_timeout: fields.read("wal_sender_timeout", parse_wal_sender_timeout)?,
         receipts: fields.read_or("receipts", "auto", |field| {
             field.choice(&[
                 ("auto", ReceiptMode::Auto),
@@ -315,11 +319,7 @@ fn parse_batch_delay(field: &Field<'_>) -> Result<Option<Duration>, ConfigError>
     if field.text()? == "auto" {
         return Ok(None);
     }
-    let delay = field.duration_at_least(Duration::ZERO)?;
-    if delay > MAX_BATCH_DELAY {
-        return Err(field.invalid("must be at most 100ms"));
-    }
-    Ok(Some(delay))
+    field.duration_between(Duration::ZERO, MAX_BATCH_DELAY).map(Some)
 }
 
 impl PostgresConfig {

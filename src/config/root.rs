@@ -144,11 +144,7 @@ impl Config {
 }
 
 fn parse_max_delay(field: &Field<'_>) -> Result<Duration, ConfigError> {
-    let delay = field.duration_at_least(Duration::ZERO)?;
-    if delay > Duration::from_secs(1) {
-        return Err(field.invalid("must be at most 1s"));
-    }
-    Ok(delay)
+    field.duration_between(Duration::ZERO, Duration::from_secs(1))
 }
 
 fn parse_relay_name(field: &Field<'_>) -> Result<String, ConfigError> {

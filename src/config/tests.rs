@@ -430,6 +430,14 @@ fn an_invalid_file_gets_one_error_with_its_location() {
             "4:25: `source.postgres.wal_sender_timeout` must be at least 1s",
         ),
         (
+            config_text("    wal_sender_timeout: 25d\n", ""),
+            "4:25: `source.postgres.wal_sender_timeout` must be at most 24d",
+        ),
+        (
+            config_text("    receipt_retention: 100000000d\n", ""),
+            "4:24: `source.postgres.receipt_retention` must be at most 100000d",
+        ),
+        (
             config_text("    slot: Orders\n", ""),
             "4:11: `source.postgres.slot` must be 1 to 63 lower-case letters, digits and `_`",
         ),

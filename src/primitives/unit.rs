@@ -18,6 +18,10 @@ const TIME_UNITS: [(&str, u64); 5] = [
 /// A number may not have more decimal places, because `1.000` means a thousand in some locales.
 const MAX_DECIMAL_PLACES: usize = 2;
 
+/// The longest duration that a setting or an option may have. Its nanoseconds fit into an `i64`,
+/// and a date that far from today is valid in PostgreSQL and in RFC 3339.
+pub const MAX_DURATION: Duration = Duration::from_secs(100_000 * 24 * 60 * 60);
+
 /// Parses a duration such as `250ms`, `1min`, `1.5h` or `1m30s`. Every number needs a unit, and the
 /// units must descend.
 ///
@@ -39,6 +43,18 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         }
         rest = tail;
     }
+}
+
+/// Returns `duration` unless it exceeds `max`.
+///
+/// # Errors
+///
+/// Returns the requirement, as in `must be at most 1s`.
+pub fn at_most(duration: Duration, max: Duration) -> Result<Duration, String> {
+    if duration > max {
+        return Err(format!("must be at most {}", show_duration(max)));
+    }
+    Ok(duration)
 }
 
 /// Parses a size such as `8MiB`, `8Mi`, `16MB` or `1.5GiB`, or a bare number of bytes. Units are
@@ -151,6 +167,14 @@ mod tests {
         for wrong in ["30", "s", "-1s", "99999999999999999999s", ""].iter().chain(&ambiguous) {
             assert_eq!(parse_duration(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn the_limit_in_the_requirement_is_itself_accepted() {
+        let limited = |text| at_most(parse_duration(text).unwrap(), MAX_DURATION);
+        assert_eq!(limited("100000000d"), Err("must be at most 100000d".to_owned()));
+        assert_eq!(limited("100000d"), Ok(MAX_DURATION));
+        assert!(i64::try_from(MAX_DURATION.as_nanos()).is_ok());
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::config::{CassandraConfig, Config};
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, parse_duration};
+use crate::primitives::unit::{MAX_DURATION, at_most, counted, parse_duration};
 use crate::relay::parked::ParkedState;
 use crate::report::resend::{ResendProgress, ResendStatus};
 use crate::routing::{Router, ordering_hash};
@@ -330,6 +330,12 @@ impl ResendStore for GroupResends {
 /// Parses an age such as `2h`, or an ISO 8601 time whose seconds, time of day and zone (UTC) may be
 /// omitted.
 fn parse_time(text: &str) -> Result<Timestamp, Failure> {
+    if let Some(age) = parse_duration(text) {
+        let too_long =
+            |requirement| Failure::configuration(format!("the age `{text}` {requirement}"));
+        return at_most(age, MAX_DURATION).map(ago).map_err(too_long);
+    }
+
     let (date, rest) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
     let (clock, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
     // Complete the text to RFC 3339: `HH:MM` (5 characters) lacks its seconds, and a zone `+HH` (3)
@@ -341,9 +347,7 @@ fn parse_time(text: &str) -> Result<Timestamp, Failure> {
         _ => zone.to_owned(),
     };
     let time = OffsetDateTime::parse(&format!("{date}T{}{seconds}{zone}", clock.trim()), &Rfc3339);
-    let absolute_time = time.ok().map(Timestamp::from);
-    let time_from_age = parse_duration(text).map(ago);
-    time_from_age.or(absolute_time).ok_or_else(|| {
+    time.map(Timestamp::from).map_err(|_| {
         Failure::configuration(format!("`{text}` is not a time"))
             .fix("use a timestamp or an age, such as `--since '2026-01-02 03:04'` or `--since 2h`")
     })

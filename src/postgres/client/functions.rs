@@ -5,7 +5,7 @@ use super::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::parse_duration;
+use crate::primitives::unit::{MAX_DURATION, at_most, parse_duration};
 
 const SNAPSHOT_SQL: &str = "SELECT coalesce($1::text::pg_snapshot, pg_current_snapshot())::text";
 
@@ -64,6 +64,8 @@ pub async fn parse_time(
 ) -> Result<Option<Timestamp>, Failure> {
     let Some(text) = text else { return Ok(None) };
     if let Some(ago) = parse_duration(text) {
+        let ago = at_most(ago, MAX_DURATION)
+            .map_err(|requirement| Failure::fixable(format!("the age `{text}` {requirement}")))?;
         let ago = i64::try_from(ago.as_micros()).unwrap_or(i64::MAX);
         return Ok(Some(Timestamp::from_micros(Timestamp::now().as_micros().saturating_sub(ago))));
     }

@@ -13,7 +13,7 @@ use super::trace::LOOKUP_TIMEOUT;
 use crate::admin::pause::{self, PauseChange, PauseRequest};
 use crate::config::Config;
 use crate::primitives::failure::Failure;
-use crate::primitives::unit::parse_duration;
+use crate::primitives::unit::{MAX_DURATION, at_most, parse_duration};
 
 /// Unknown fields are refused, because a misspelled `sink` would select every sink.
 #[derive(Debug, Deserialize)]
@@ -62,10 +62,12 @@ fn for_all_shards(config: &Config) -> Config {
 }
 
 fn parse_pause_duration(text: &str) -> Result<Duration, Failure> {
-    parse_duration(text).ok_or_else(|| {
+    let duration = parse_duration(text).ok_or_else(|| {
         Failure::configuration(format!("`{text}` is not a duration"))
             .fix("give a number with a unit, such as `30m` or `2h`")
-    })
+    })?;
+    at_most(duration, MAX_DURATION)
+        .map_err(|requirement| Failure::configuration(format!("the duration {requirement}")))
 }
 
 fn describe(change: &PauseChange) -> Value {
