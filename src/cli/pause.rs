@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration, show_seconds};
-use crate::relay::status::state::{RelayStatus, State};
+use crate::relay::status::state::RelayStatus;
 use crate::service::status::StatusSnapshot;
 
 /// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
@@ -176,11 +176,7 @@ fn in_doubt_warning(statuses: &[StatusSnapshot], sink: &str) -> Option<String> {
 /// Whether `relay` has lost its session, and does not know yet that `sink` is paused. The command
 /// does not wait for such a relay, whose status does not count the sink's events in doubt.
 fn has_missed_pause(relay: &RelayStatus, sink: &str) -> bool {
-    // A relay has the default state just after a reload, whatever has happened before that.
-    let has_lost_session = relay.reconnects > 0
-        && relay.state != State::default()
-        && matches!(relay.state, State::Starting { .. } | State::Halted { .. });
-    has_lost_session && !relay.is_paused(sink)
+    relay.has_lost_session() && !relay.is_paused(sink)
 }
 
 /// Returns a warning if any shard's parking is likely to fill during a pause of this `length`.
@@ -225,6 +221,7 @@ async fn status_of(shard: &Config) -> Option<StatusSnapshot> {
 mod tests {
     use super::*;
     use crate::relay::pause::PausedSink;
+    use crate::relay::status::state::State;
 
     #[test]
     fn only_a_relay_that_has_lost_its_session_can_miss_a_pause() {

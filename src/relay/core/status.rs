@@ -20,6 +20,10 @@ use crate::relay::status::state::{
 };
 use crate::routing::SinkIndex;
 
+/// The reason that is shown for an event while another instance may own the stream.
+const NO_CONTACT_REASON: &str =
+    "sending waits until the database answers, because another instance may have taken over";
+
 /// The parts of the core from which the state and the status are derived.
 pub(super) struct StatusView<'a> {
     pub(super) cx: &'a Context<'a>,
@@ -304,9 +308,12 @@ impl StatusView<'_> {
     fn oldest_unsettled(&self) -> Option<OldestUnsettledEvent> {
         let sequence_number = self.cx.acks.oldest_unsettled()?;
         let dispatch = &self.cx.pipeline.dispatch;
-        if let Some(event) =
-            dispatch.sinks().find_map(|sink| sink.describe_unsettled_event(sequence_number))
-        {
+        for sink in dispatch.sinks() {
+            let Some(mut event) = sink.describe_unsettled_event(sequence_number) else { continue };
+            // The sink does not know why it is given no events.
+            if !self.cx.may_send() && event.failure.is_none() && !sink.is_paused() {
+                event.reason = Some(NO_CONTACT_REASON.to_owned());
+            }
             return Some(event);
         }
         let (held, sink, held_for) = self.parker.queues().find_held(sequence_number)?;

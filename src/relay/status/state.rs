@@ -219,6 +219,23 @@ impl RelayStatus {
         self.state_causes = causes;
     }
 
+    /// Whether a session has failed, and the relay has not opened another yet.
+    pub fn has_lost_session(&self) -> bool {
+        // A relay has the default state just after a reload, whatever has happened before that.
+        self.reconnects > 0
+            && self.state != State::default()
+            && matches!(self.state, State::Starting { .. } | State::Halted { .. })
+    }
+
+    /// Names the state for a person. Programs get [`State::name`], in which `starting` includes
+    /// reconnecting.
+    pub fn state_label(&self) -> &'static str {
+        match self.state {
+            State::Starting { .. } if self.has_lost_session() => "reconnecting",
+            _ => self.state.name(),
+        }
+    }
+
     /// Whether a new event would be read and sent now.
     pub const fn is_delivering(&self) -> bool {
         self.ownership.is_owner() && self.can_deliver
@@ -537,6 +554,18 @@ mod tests {
         let reason = "1: no `a`; 2: no `b`; 3";
         assert_eq!(State::blocked_by(&causes), blocked(reason));
         assert_eq!(State::halted_by(&causes), halted(reason, Some("create `a`; create `b`")));
+    }
+
+    #[test]
+    fn a_relay_that_has_streamed_is_called_reconnecting() {
+        let label = |state: &State, reconnects| {
+            RelayStatus { state: state.clone(), reconnects, ..RelayStatus::default() }.state_label()
+        };
+        let disk_full = State::Starting { reason: "No space left on device".to_owned() };
+        assert_eq!(label(&disk_full, 0), "starting");
+        assert_eq!(label(&disk_full, 1), "reconnecting");
+        assert_eq!(label(&State::default(), 1), "starting");
+        assert_eq!(label(&halted("x", None), 1), "halted");
     }
 
     #[test]

@@ -101,9 +101,10 @@ fn relay_line(status: &StatusSnapshot) -> StatusLine {
 
 fn state_line(status: &StatusSnapshot, gaps: &RankedGaps<'_>) -> StatusLine {
     let state = &status.relay.state;
+    let label = status.relay.state_label();
     let mut text = match gaps.count() {
-        0 => state.name().to_owned(),
-        count => format!("{}, with {}", state.name(), counted(count, "gap")),
+        0 => label.to_owned(),
+        count => format!("{label}, with {}", counted(count, "gap")),
     };
     // A pause is no state of its own, but `streaming` alone would suggest that all events flow.
     match status.relay.paused.as_slice() {

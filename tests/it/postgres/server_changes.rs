@@ -27,6 +27,7 @@ on_postgres!(
     a_new_process_repeats_no_stored_progress_after_a_server_crash,
     a_slot_is_confirmed_though_the_state_cannot_be_written,
     a_server_without_free_connections_does_not_stall_the_stream,
+    the_status_says_that_sending_waits_for_the_database,
     the_relay_stops_writing_to_an_idle_server,
     init_upgrades_the_state_table_of_an_earlier_release
 );
@@ -350,6 +351,25 @@ async fn a_server_without_free_connections_does_not_stall_the_stream(server: Ser
     fixture.wait_until_query_is_true(has_outlived_renewal).await;
     fixture.insert(1..=1).await;
     fixture.assert_delivered_up_to(1);
+}
+
+/// With a full window and no SQL connection, nothing shows that the relay still has its slot.
+async fn the_status_says_that_sending_waits_for_the_database(server: Server) {
+    let fixture = Fixture::new(Database::create(server, "silent").await).await;
+    let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "12s");
+    let settings = settings.with("source.postgres.window.events", 10).with("max_rate", 1);
+    let mut relay = Relay::streaming(&settings).await;
+    fixture.insert(1..=100).await;
+    relay.wait_status("a full window", |status| status["window_at_limit"] == true).await;
+
+    let refuse_logins = format!("ALTER ROLE {} CONNECTION LIMIT 0", fixture.database.name());
+    fixture.database.sql().run(&refuse_logins).await;
+    fixture.terminate_connections_named("pgoutbox:% guard").await;
+    let names_the_database = |status: &serde_json::Value| {
+        let reason = status["blocked_by"]["reason"].as_str().unwrap_or_default();
+        reason.contains("until the database answers")
+    };
+    relay.wait_status("sending to wait", names_the_database).await;
 }
 
 async fn the_relay_stops_writing_to_an_idle_server(server: Server) {
