@@ -15,12 +15,14 @@
 //!
 //! The submodule `key` describes a table's ordering key, and `route` a route as it applies to one
 //! table. `wide_groups` finds the opposite fault, an SQS or SNS message group with several ordering
-//! keys.
+//! keys. `hash_exchange` applies the rule for message keys to RabbitMQ's consistent hash exchanges.
 
 mod key;
 mod route;
+mod hash_exchange;
 mod wide_groups;
 
+pub(super) use hash_exchange::{HashInput, HashedRoute};
 use key::{OrderingKey, order_by_setting};
 use route::{TableRoute, show_template};
 
@@ -39,10 +41,21 @@ pub(super) fn wide_group_warnings(config: &Config, shapes: &[Shape]) -> Vec<Find
     warnings_of_tables(config, shapes, wide_groups::check_table)
 }
 
+/// Like [`split_key_warnings`], for the routes that lead to a consistent hash exchange.
+pub(super) fn hash_exchange_warnings(
+    config: &Config,
+    shapes: &[Shape],
+    routes: &[HashedRoute],
+) -> Vec<Finding> {
+    warnings_of_tables(config, shapes, |config, table| {
+        hash_exchange::check_table(config, table, routes)
+    })
+}
+
 fn warnings_of_tables(
     config: &Config,
     shapes: &[Shape],
-    check: fn(&Config, &TableConfig) -> Vec<Finding>,
+    check: impl Fn(&Config, &TableConfig) -> Vec<Finding>,
 ) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     let tables = config

@@ -1,30 +1,42 @@
 //! Checks a RabbitMQ sink, for `pgoutbox check`: whether each destination is bound to a queue,
-//! whether those queues retain their messages, and whether the broker accepts the largest event.
+//! whether the queues that the routes can reach retain their messages and their order, and whether
+//! the broker accepts the largest event.
 //!
-//! A destination is an `(exchange, routing key)` pair. All checks but that of the size need the
-//! management API. The *topology* is the broker's exchanges, queues and bindings.
+//! A destination is an `(exchange, routing key)` pair. It is known if a route names it literally,
+//! or if a sampled row leads to it. All checks but that of the size need the management API. The
+//! *topology* is the broker's exchanges, queues and bindings.
 
-mod bindings;
-mod management;
+mod name;
 mod queue;
 mod topology;
+mod target;
+mod bindings;
+mod reachable;
+mod management;
 
 use std::collections::BTreeSet;
 
 use self::management::{ManagementApi, ResourceAlarm};
+use self::reachable::Reachable;
+use self::target::{Target, entry_points};
+use self::topology::Topology;
 use super::checked_sink::CheckedSink;
-use crate::config::{RabbitMqConfig, TargetConfig};
+use super::key_order::{HashedRoute, hash_exchange_warnings};
+use crate::config::RabbitMqConfig;
+use crate::outbox::Shape;
+use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 use crate::routing::Destination;
 use crate::sink::rabbitmq::{ALARM_FIX, TopologyFixes};
 use crate::sink::start::FixedDestinations;
 
 /// Runs the checks. `test_start` is the result of the sink's test start, which includes the size
-/// limit. It is `None` if that start failed.
+/// limit. It is `None` if that start failed. `shapes` describes the tables whose columns are known.
 pub(super) async fn check(
     sink: &CheckedSink<'_>,
     rabbitmq: &RabbitMqConfig,
     test_start: Option<&FixedDestinations>,
+    shapes: &[Shape],
 ) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     if let Some(max_message_size) = test_start.and_then(|it| it.details.max_body_bytes) {
@@ -33,26 +45,38 @@ pub(super) async fn check(
     }
 
     let (Some(api), Some(server)) = (&rabbitmq.management, rabbitmq.servers.first()) else {
-        let message = "alarms, bindings and queues are not checked: this requires the RabbitMQ management \
-                       API (`management: {url: …}`)";
-        findings.push(Finding::ok(sink.subject.clone(), message));
+        let message = "alarms, bindings and queues are not checked: this requires the RabbitMQ \
+                       management API";
+        let fix = "in the sink's settings, `management: {url: …}`";
+        findings.push(Finding::ok(sink.subject.clone(), message).fix(fix));
         return findings;
     };
 
-    let literals = sink.config.targets(sink.index).filter_map(literal_destination);
+    let targets = Target::all_of_sink(sink.config, sink.index);
+    let literals = targets.iter().filter_map(Target::literal_destination);
     let destinations: BTreeSet<_> = literals
         .chain(sink.sampled_destinations.iter().filter_map(exchange_and_routing_key))
         .collect();
-    let exchanges = destinations.iter().map(|(exchange, _)| exchange.clone()).collect();
     let read_topology = async {
         let api = ManagementApi::new(api, &rabbitmq.tls).await?;
         let (alarms, topology) =
-            tokio::join!(api.alarms(), management::read_topology(&api, &server.vhost, exchanges));
+            tokio::join!(api.alarms(), management::read_objects(&api, &server.vhost));
         findings.extend(alarms.iter().map(|it| alarm_warning(&sink.subject, it)));
-        topology
+        let mut topology = topology?;
+
+        let entries = entry_points(&topology, &targets, &destinations);
+        let existing_exchanges = topology.exchanges.keys().cloned().collect();
+        // With `create`, `pgoutbox run` declares missing exchanges, queues and bindings, so they
+        // are checked as if they existed.
+        if let Some(creation) = &rabbitmq.create {
+            topology.add_planned_objects(creation, &entries);
+        }
+        management::read_bindings(&api, &server.vhost, &mut topology, &entries, existing_exchanges)
+            .await?;
+        Ok::<_, Failure>((topology, entries))
     };
-    let mut topology = match Box::pin(read_topology).await {
-        Ok(topology) => topology,
+    let (topology, entries) = match Box::pin(read_topology).await {
+        Ok(read) => read,
         Err(failure) => {
             // `not_checked` appends the words "not checked".
             let what = "bindings and queues are";
@@ -61,19 +85,34 @@ pub(super) async fn check(
         }
     };
 
-    // With `create`, `pgoutbox run` declares missing exchanges, queues and bindings, so they are
-    // checked as if they existed.
-    if let Some(creation) = &rabbitmq.create {
-        topology.add_planned_objects(creation, &destinations);
-    }
+    findings.extend(Reachable::find(&topology, &entries).findings(&sink.subject, &topology));
     findings.extend(bindings::check(
         &sink.subject,
         &topology,
+        &targets,
         &destinations,
-        &optional_destinations(sink),
+        &optional_destinations(sink, &targets),
         &TopologyFixes::of(rabbitmq, server),
     ));
+    let hashed = hashed_routes(&topology, &targets);
+    findings.extend(hash_exchange_warnings(sink.config, shapes, &hashed));
     findings
+}
+
+/// Returns the routes that lead to a consistent hash exchange, also through other exchanges.
+fn hashed_routes(topology: &Topology, targets: &[Target]) -> Vec<HashedRoute> {
+    let mut hashed = Vec::new();
+    for target in targets.iter().filter(|target| !target.is_dead_letter) {
+        let entries = topology.exchanges_named(&target.exchange);
+        let reached =
+            entries.iter().flat_map(|entry| topology.reach(entry, &target.routing_key).exchanges);
+        for exchange in reached {
+            if let Some(input) = topology.hash_input(&exchange) {
+                hashed.push(HashedRoute { route_number: target.route_number, exchange, input });
+            }
+        }
+    }
+    hashed
 }
 
 fn alarm_warning(subject: &str, ResourceAlarm { node, resource }: &ResourceAlarm) -> Finding {
@@ -83,17 +122,15 @@ fn alarm_warning(subject: &str, ResourceAlarm { node, resource }: &ResourceAlarm
 }
 
 /// Returns the destinations that need no queue, because all their routes have `unroutable: drop`.
-fn optional_destinations(sink: &CheckedSink<'_>) -> BTreeSet<(String, String)> {
+fn optional_destinations(sink: &CheckedSink<'_>, targets: &[Target]) -> BTreeSet<(String, String)> {
     let mut required = BTreeSet::new();
     let mut optional = BTreeSet::new();
-    for route in sink.config.routes.iter().filter(|route| route.sink == sink.index) {
-        if route.drops_unroutable {
-            optional.extend(literal_destination(&route.target));
+    for target in targets {
+        if target.drops_unroutable {
+            optional.extend(target.literal_destination());
         } else {
-            required.extend(literal_destination(&route.target));
+            required.extend(target.literal_destination());
         }
-        // A dead-letter destination always needs a queue.
-        required.extend(route.dead_letter().and_then(literal_destination));
     }
 
     // The loop above covers only literal destinations, so the sampled ones are added here.
@@ -104,12 +141,6 @@ fn optional_destinations(sink: &CheckedSink<'_>) -> BTreeSet<(String, String)> {
     required.extend(required_by_rows.filter_map(exchange_and_routing_key));
     optional.extend(sink.optional_destinations.iter().filter_map(exchange_and_routing_key));
     optional.difference(&required).cloned().collect()
-}
-
-/// Returns the exchange and routing key of `target`, unless one of them has a placeholder.
-fn literal_destination(target: &TargetConfig) -> Option<(String, String)> {
-    let TargetConfig::Exchange { exchange, routing_key } = target else { return None };
-    Some((exchange.literal()?, routing_key.literal()?))
 }
 
 fn exchange_and_routing_key(destination: &Destination) -> Option<(String, String)> {

@@ -11,7 +11,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::key_order::split_key_warnings;
 use super::{RowSample, with_timeout};
-use crate::config::RouteConfig;
+use crate::config::{RouteConfig, SinkConfig};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::preflight::Context;
@@ -44,7 +44,11 @@ pub(super) async fn sample(context: &Context<'_>) -> RowSample {
     // routes are first checked without shapes, which are read only if that gives a warning.
     let known_shapes = &[];
     let has_order_warnings = !split_key_warnings(&config.to_generic(), known_shapes).is_empty();
-    if has_order_warnings {
+    // Only the management API shows whether a RabbitMQ exchange can split a key too.
+    let inspects_exchanges = config.sinks.iter().any(
+        |(_, sink)| matches!(sink, SinkConfig::RabbitMq(rabbitmq) if rabbitmq.management.is_some()),
+    );
+    if has_order_warnings || inspects_exchanges {
         sample.shapes = with_timeout(TIMEOUT, read_shapes(context)).await.unwrap_or_default();
     }
     if config.routes.iter().any(|route| route.target.depends_on_events()) {

@@ -84,7 +84,7 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
         let start_failure = result.outcome.as_ref().err();
         let mut broker_findings = match sink {
             SinkConfig::RabbitMq(broker) => {
-                rabbitmq::check(&checked_sink, broker, destinations).await
+                rabbitmq::check(&checked_sink, broker, destinations, &sample.shapes).await
             }
             SinkConfig::Kafka(broker) => kafka::check(&checked_sink, broker, start_failure).await?,
             // The other sinks have no checks beyond their test start.

@@ -1,12 +1,13 @@
-//! Checks, for `pgoutbox check`, that each destination of a RabbitMQ sink is routed to a queue, and
-//! that the exchanges and queues involved cannot lose events. It does no I/O: the caller supplies a
-//! [`Topology`].
+//! Checks, for `pgoutbox check`, that each known destination of a RabbitMQ sink is routed to a
+//! queue, and notes the routes whose other destinations may not be. It does no I/O: the caller
+//! supplies a [`Topology`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::topology::{Exchange, RoutingOutcome, Topology};
+use super::target::Target;
+use super::topology::{RoutingOutcome, Topology};
 use crate::relay::status::state::list_routing_keys;
-use crate::report::finding::Finding;
+use crate::report::finding::{Finding, Level};
 use crate::sink::rabbitmq::TopologyFixes;
 
 /// The most findings of one kind, and the most queue names, that are listed.
@@ -18,6 +19,7 @@ const MAX_LISTED: usize = 20;
 pub(super) fn check(
     subject: &str,
     topology: &Topology,
+    targets: &[Target],
     destinations: &BTreeSet<(String, String)>,
     optional: &BTreeSet<(String, String)>,
     fixes: &TopologyFixes,
@@ -27,7 +29,7 @@ pub(super) fn check(
     let mut unbound = BTreeMap::<&str, Vec<&str>>::new();
     let mut unchecked = Vec::new();
     let mut dropped = Vec::new();
-    let mut queues = BTreeSet::new();
+    let mut queues = BTreeSet::<String>::new();
     let mut routed_count = 0;
     for destination @ (exchange, routing_key) in destinations {
         match topology.route(exchange, routing_key) {
@@ -40,7 +42,8 @@ pub(super) fn check(
                     "routing key `{routing_key}` of exchange `{exchange}` is not checked: \
                      exchanges of type `{kind}` do not route by key alone"
                 );
-                unchecked.push(Finding::ok(subject, message));
+                let fix = "send a test event, and see whether it reaches your consumer's queue";
+                unchecked.push(Finding::ok(subject, message).fix(fix));
             }
             RoutingOutcome::Unroutable if optional.contains(destination) => {
                 let message = format!(
@@ -56,57 +59,105 @@ pub(super) fn check(
                 errors.push(Finding::error(subject, message).fix(fixes.declare_queue(routing_key)));
             }
             RoutingOutcome::Unroutable => unbound.entry(exchange).or_default().push(routing_key),
-            RoutingOutcome::NoExchange => {
-                let message = format!("exchange `{exchange}` does not exist");
-                errors.push(Finding::error(subject, message).fix(fixes.declare_exchange(exchange)));
-            }
-            RoutingOutcome::Internal => {
-                let message =
-                    format!("exchange `{exchange}` is internal: clients cannot publish to it");
-                errors.push(Finding::error(subject, message));
-            }
+            RoutingOutcome::NoExchange => errors.push(missing_error(subject, exchange, fixes)),
+            RoutingOutcome::Internal => errors.push(internal_error(subject, exchange)),
         }
     }
     // A missing or internal exchange gives the same error for each of its routing keys.
     errors.dedup();
+
+    let mut findings: Vec<Finding> = Vec::new();
+    for target in targets.iter().filter(|target| target.literal_destination().is_none()) {
+        // A known destination has already shown that this exchange lacks a binding.
+        if target.exchange.exact().is_some_and(|exchange| unbound.contains_key(exchange)) {
+            continue;
+        }
+        let Some(finding) = check_template(subject, topology, target, fixes) else { continue };
+        if !errors.contains(&finding) && !findings.contains(&finding) {
+            findings.push(finding);
+        }
+    }
+
     for (exchange, routing_keys) in unbound {
         errors
             .push(unbound_error(subject, exchange, &routing_keys).fix(fixes.bind_queue(exchange)));
-    }
-
-    let exchanges: BTreeSet<&String> = destinations.iter().map(|(exchange, _)| exchange).collect();
-    let mut findings: Vec<Finding> = exchanges
-        .into_iter()
-        .filter_map(|name| transient_exchange_warning(subject, topology, name))
-        .collect();
-    for queue in queues.iter().filter_map(|name| topology.queues.get(name)) {
-        findings.extend(queue.loss_risks().into_iter().map(|loss| {
-            let message = format!("queue `{}` {}", queue.name, loss.message);
-            Finding::warning(subject, message).fix(loss.fix)
-        }));
     }
     findings.extend(truncate_with_count(errors));
     findings.extend(truncate_with_count(unchecked));
     findings.extend(truncate_with_count(dropped));
 
-    let names: Vec<&str> = queues.iter().map(String::as_str).take(MAX_LISTED).collect();
-    let message = match destinations.len() {
-        0 => {
-            "bindings are not checked: routing keys depend on events, and there are none yet".into()
-        }
-        total => {
-            format!(
-                "{routed_count} of {total} routing keys are bound to queues: {}",
-                names.join(", ")
-            )
-        }
-    };
-    // The summary is omitted if no destination reaches a queue, because the findings above then
-    // cover all of them.
-    if destinations.is_empty() || routed_count > 0 {
+    // If no destination reaches a queue, the findings above cover all of them.
+    if routed_count > 0 {
+        let message = format!(
+            "{routed_count} of {} routing keys are bound to queues: {}",
+            destinations.len(),
+            list_names(queues.iter().map(String::as_str).collect())
+        );
         findings.push(Finding::ok(subject, message));
     }
     findings
+}
+
+/// Joins the first [`MAX_LISTED`] names, and counts the rest.
+pub(super) fn list_names(mut names: Vec<&str>) -> String {
+    let more = names.len().saturating_sub(MAX_LISTED);
+    names.truncate(MAX_LISTED);
+    let listed = names.join(", ");
+    if more == 0 { listed } else { format!("{listed} and {more} more") }
+}
+
+/// Checks a target that depends on the events. Returns `None` if each of its events reaches a
+/// queue.
+fn check_template(
+    subject: &str,
+    topology: &Topology,
+    target: &Target,
+    fixes: &TopologyFixes,
+) -> Option<Finding> {
+    let number = target.route_number;
+    let note = |what: &str| {
+        let message = format!("route {number}: {what} are not checked");
+        let fix = "run `check` again when the outbox has a row of each kind of event";
+        Some(Finding::ok(subject, message).fix(fix))
+    };
+    let Some(exchange) = target.exchange.exact() else {
+        if target.exchange.is_unknown() {
+            return note("exchanges that no existing row names, and their queues,");
+        }
+        return note("missing exchanges and bindings that no existing row needs");
+    };
+    // These two outcomes do not depend on the routing key.
+    match topology.route(exchange, /* routing_key */ "") {
+        RoutingOutcome::NoExchange => return Some(missing_error(subject, exchange, fixes)),
+        RoutingOutcome::Internal => return Some(internal_error(subject, exchange)),
+        _ => {}
+    }
+
+    let reach = topology.reach(exchange, &target.routing_key);
+    if !reach.certain_queues.is_empty() {
+        return None;
+    }
+    if reach.may_name_any_queue {
+        return note("queues that no existing row names");
+    }
+    if reach.queues.is_empty() && !exchange.is_empty() && !target.drops_unroutable {
+        let message = format!(
+            "exchange `{exchange}` has no queue for any routing key of route {number}: the broker \
+             would return its events as unroutable"
+        );
+        return Some(Finding::warning(subject, message).fix(fixes.bind_queue(exchange)));
+    }
+    note("missing bindings that no existing row needs")
+}
+
+fn missing_error(subject: &str, exchange: &str, fixes: &TopologyFixes) -> Finding {
+    let message = format!("exchange `{exchange}` does not exist");
+    Finding::error(subject, message).fix(fixes.declare_exchange(exchange))
+}
+
+fn internal_error(subject: &str, exchange: &str) -> Finding {
+    let message = format!("exchange `{exchange}` is internal: clients cannot publish to it");
+    Finding::error(subject, message)
 }
 
 /// Builds the one error for all `routing_keys` that `exchange` routes to no queue.
@@ -120,22 +171,6 @@ fn unbound_error(subject: &str, exchange: &str, routing_keys: &[&str]) -> Findin
     Finding::error(subject, message)
 }
 
-/// Warns if the exchange `name` can disappear, because it is not durable or is auto-deleted.
-fn transient_exchange_warning(subject: &str, topology: &Topology, name: &str) -> Option<Finding> {
-    let exchange = topology.exchanges.get(name)?;
-    let why = match exchange {
-        Exchange { durable: false, .. } => {
-            "is not durable: a broker restart deletes it and its bindings"
-        }
-        Exchange { auto_delete: true, .. } => {
-            "is deleted when its last binding is removed (auto-delete)"
-        }
-        _ => return None,
-    };
-    let finding = Finding::warning(subject, format!("exchange `{name}` {why}"));
-    Some(finding.fix("declare the exchange as durable, without auto-delete"))
-}
-
 /// Keeps the first [`MAX_LISTED`] findings, and replaces the rest with one that counts them.
 fn truncate_with_count(mut findings: Vec<Finding>) -> Vec<Finding> {
     let more = findings.len().saturating_sub(MAX_LISTED);
@@ -143,11 +178,9 @@ fn truncate_with_count(mut findings: Vec<Finding>) -> Vec<Finding> {
     if more > 0
         && let Some(last) = findings.last().cloned()
     {
-        findings.push(Finding {
-            message: format!("and {more} more like these"),
-            fix: None,
-            ..last
-        });
+        // A note is labeled as one only if it has a fix.
+        let fix = last.fix.clone().filter(|_| last.severity == Level::Ok);
+        findings.push(Finding { message: format!("and {more} more like these"), fix, ..last });
     }
     findings
 }
@@ -156,6 +189,7 @@ fn truncate_with_count(mut findings: Vec<Finding>) -> Vec<Finding> {
 mod tests {
     use serde_json::{Value, from_value, json};
 
+    use super::super::name::Name;
     use super::*;
 
     /// Builds a topology without policies from the management API's JSON. Each binding is
@@ -187,7 +221,8 @@ mod tests {
             destinations.iter().map(|(exchange, key)| ((*exchange).into(), (*key).into()));
         let optional = BTreeSet::new();
         let fixes = TopologyFixes::new("http://mq:15672", "/");
-        let findings = check("sink `tasks`", topology, &destinations.collect(), &optional, &fixes);
+        let findings =
+            check("sink `tasks`", topology, &[], &destinations.collect(), &optional, &fixes);
         findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect()
     }
 
@@ -196,9 +231,9 @@ mod tests {
         let topology = topology(
             json!([
                 {"name": "a", "type": "direct", "durable": true},
-                {"name": "h", "type": "headers", "durable": false},
+                {"name": "h", "type": "headers", "durable": true},
             ]),
-            json!([{"name": "q", "durable": false}]),
+            json!([{"name": "q", "durable": true}]),
             json!([["a", "x", "q"], ["a", "y", "q"]]),
         );
         let destinations = [
@@ -212,8 +247,6 @@ mod tests {
             ("", "r"),
         ];
         insta::assert_snapshot!(lines(&topology, &destinations).join("\n"), @"
-        warning exchange `h` is not durable: a broker restart deletes it and its bindings
-        warning queue `q` is not durable: a broker restart deletes it
         error queue `r`, addressed through the default exchange, does not exist
         error exchange `gone` does not exist
         error no queue is bound to exchange `a` for the routing keys `w`, `z`: the broker would return these events as unroutable
@@ -223,9 +256,32 @@ mod tests {
     }
 
     #[test]
-    fn without_destinations_the_bindings_are_reported_as_unchecked() {
-        let topology = topology(json!([]), json!([]), json!([]));
-        insta::assert_snapshot!(lines(&topology, &[]).join("\n"), @"ok bindings are not checked: routing keys depend on events, and there are none yet");
+    fn a_route_without_known_keys_is_judged_by_its_exchange() {
+        let topic = |name: &str| json!({"name": name, "type": "topic", "durable": true});
+        let topology = topology(
+            json!([topic("all"), topic("some"), topic("none")]),
+            json!([{"name": "q", "durable": true}]),
+            json!([["all", "#", "q"], ["some", "order.*", "q"]]),
+        );
+        let target = |exchange: &str| Target {
+            route_number: 1,
+            exchange: Name::Exact(exchange.to_owned()),
+            routing_key: Name::Partial { prefix: String::new(), suffix: String::new() },
+            is_dead_letter: false,
+            drops_unroutable: false,
+        };
+        let targets = ["all", "some", "none", "gone", ""].map(target);
+        let no_destinations = BTreeSet::new();
+        let fixes = TopologyFixes::new("http://mq:15672", "/");
+        let findings = check("s", &topology, &targets, &no_destinations, &no_destinations, &fixes);
+        let first_line = |finding: &Finding| finding.to_string().lines().next().unwrap().to_owned();
+        let lines: Vec<String> = findings.iter().map(first_line).collect();
+        insta::assert_snapshot!(lines.join("\n"), @"
+        note     s: route 1: missing bindings that no existing row needs are not checked
+        warning  s: exchange `none` has no queue for any routing key of route 1: the broker would return its events as unroutable
+        error    s: exchange `gone` does not exist
+        note     s: route 1: queues that no existing row names are not checked
+        ");
     }
 
     #[test]

@@ -8,7 +8,9 @@ use hyper::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::name::Name;
 use super::queue::Queue;
+use super::reachable::Reachable;
 use super::topology::Topology;
 use crate::config::{Credentials, ManagementConfig, TlsFiles};
 use crate::net::http_client::{HttpError, Peer, encode_url_component};
@@ -22,6 +24,10 @@ const QUEUE_COLUMNS: &str = "name,vhost,type,durable,auto_delete,exclusive,argum
                              effective_policy_definition,operator_policy";
 
 const EXCHANGE_COLUMNS: &str = "name,type,durable,auto_delete,internal,arguments,policy";
+
+/// The first version whose API shows a queue's current policies if asked to omit the statistics.
+/// Otherwise it takes them from the statistics, which are late and may be disabled.
+const FIRST_VERSION_WITH_CURRENT_POLICIES: [u32; 3] = [4, 2, 5];
 
 /// The largest page that the API allows.
 const PAGE_SIZE: usize = 500;
@@ -50,22 +56,23 @@ pub(super) struct ResourceAlarm {
     pub(super) resource: String,
 }
 
-/// Reads the exchanges and queues of `vhost`, and the bindings that are reachable from
-/// `target_exchanges`.
+/// Reads the exchanges, queues and policies of `vhost`, but no bindings.
 ///
 /// # Errors
 ///
 /// The failure is fixable if the API denies access, does not find the virtual host, or returns an
 /// unexpected body. It is transient if the API is unavailable.
-pub(super) async fn read_topology(
+pub(super) async fn read_objects(
     api: &ManagementApi<'_>,
     vhost: &str,
-    target_exchanges: Vec<String>,
 ) -> Result<Topology, Failure> {
     let vhost = encode_url_component(vhost);
-    let exchanges = api.list(&format!("/api/exchanges/{vhost}"), EXCHANGE_COLUMNS).await?;
+    let exchange_query = format!("columns={EXCHANGE_COLUMNS}");
+    let exchanges = api.list(&format!("/api/exchanges/{vhost}"), &exchange_query).await?;
     let broker: Overview = api.get("/api/overview?columns=rabbitmq_version").await?;
-    let mut queues: Vec<Queue> = api.list(&format!("/api/queues/{vhost}"), QUEUE_COLUMNS).await?;
+    let omits_statistics = shows_current_policies(&broker.rabbitmq_version);
+    let queue_query = format!("columns={QUEUE_COLUMNS}&disable_stats={omits_statistics}");
+    let mut queues: Vec<Queue> = api.list(&format!("/api/queues/{vhost}"), &queue_query).await?;
     for queue in &mut queues {
         queue.set_broker_version(&broker.rabbitmq_version);
     }
@@ -78,27 +85,42 @@ pub(super) async fn read_topology(
         Err(failure) => return Err(failure),
     };
     let bindings = Vec::new();
-    let mut topology = Topology::new(exchanges, queues, bindings, policies);
+    Ok(Topology::new(exchanges, queues, bindings, policies))
+}
 
-    // Bindings are read per exchange. The API does not page them, and the full list has at least
-    // one for each queue.
-    let mut seen = BTreeSet::new();
-    let mut to_visit = target_exchanges;
-    while let Some(name) = to_visit.pop() {
-        let is_default_exchange = name.is_empty();
-        if is_default_exchange
-            || !topology.exchanges.contains_key(&name)
-            || !seen.insert(name.clone())
-        {
-            continue;
+/// Adds to `topology` the bindings of the exchanges that messages to `entries` can reach. `unread`
+/// names the exchanges that exist on the broker. It fails as [`read_objects`] does.
+///
+/// Bindings are read per exchange. The API does not page them, and the full list has at least one
+/// for each queue.
+pub(super) async fn read_bindings(
+    api: &ManagementApi<'_>,
+    vhost: &str,
+    topology: &mut Topology,
+    entries: &BTreeSet<(String, Name)>,
+    mut unread: BTreeSet<String>,
+) -> Result<(), Failure> {
+    let vhost = encode_url_component(vhost);
+    // The bindings of each round can lead to more exchanges.
+    loop {
+        let reached = Reachable::find(topology, entries).exchanges;
+        let to_read: Vec<String> = reached.intersection(&unread).cloned().collect();
+        if to_read.is_empty() {
+            return Ok(());
         }
-        let path =
-            format!("/api/exchanges/{vhost}/{}/bindings/source", encode_url_component(&name));
-        topology.add_bindings(api.get(&path).await?);
-        // Continue with the exchanges that are bound to this one, and with its alternate exchange.
-        to_visit.extend(topology.next_exchanges(&name));
+        for name in to_read {
+            let path =
+                format!("/api/exchanges/{vhost}/{}/bindings/source", encode_url_component(&name));
+            topology.add_bindings(api.get(&path).await?);
+            unread.remove(&name);
+        }
     }
-    Ok(topology)
+}
+
+/// Whether `version`, such as `4.3.0-rc.1`, is at least [`FIRST_VERSION_WITH_CURRENT_POLICIES`].
+fn shows_current_policies(version: &str) -> bool {
+    let numbers = version.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok());
+    numbers.ge(FIRST_VERSION_WITH_CURRENT_POLICIES)
 }
 
 pub(super) struct ManagementApi<'a> {
@@ -134,15 +156,12 @@ impl<'a> ManagementApi<'a> {
         Peer { url: &config.url, name: "RabbitMQ", credentials: Some(credentials), tls }
     }
 
-    /// Reads a list page by page, because each response is limited in time and size.
-    async fn list<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        columns: &str,
-    ) -> Result<Vec<T>, Failure> {
+    /// Reads a list page by page, because each response is limited in time and size. `query` has
+    /// the other parameters.
+    async fn list<T: DeserializeOwned>(&self, path: &str, query: &str) -> Result<Vec<T>, Failure> {
         let mut all = Vec::new();
         for number in 1.. {
-            let query = format!("page={number}&page_size={PAGE_SIZE}&sort=name&columns={columns}");
+            let query = format!("page={number}&page_size={PAGE_SIZE}&sort=name&{query}");
             let Page { items, page_count } =
                 self.get::<Page<T>>(&format!("{path}?{query}")).await?;
             let is_last = number >= page_count || items.is_empty();
@@ -199,5 +218,16 @@ impl<'a> ManagementApi<'a> {
                 Err(Failure::transient(message).code(code))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statistics_are_omitted_only_where_the_policies_remain() {
+        let versions = ["3.13.7", "4.2.4", "4.2.5", "4.10.0-rc.1", ""];
+        assert_eq!(versions.map(shows_current_policies), [false, false, true, true, false]);
     }
 }

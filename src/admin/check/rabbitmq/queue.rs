@@ -32,10 +32,11 @@ pub(super) struct Queue {
     #[serde(default)]
     arguments: Value,
     /// The settings that policies apply to the queue. Older brokers send an empty list if there
-    /// are none.
+    /// are none. It is null if the API does not show them.
     #[serde(default)]
     effective_policy_definition: Value,
-    /// The name of the operator policy that applies to the queue.
+    /// The name of the operator policy that applies to the queue. The API may show an empty name
+    /// if there is none.
     #[serde(default)]
     operator_policy: Option<String>,
     /// The broker's default delivery limit, if its version has one. [`Queue::set_broker_version`]
@@ -81,7 +82,7 @@ const UNSUPPORTED_OVERFLOW: LossRisk = loss_risk(
 );
 const MESSAGES_EXPIRE: LossRisk = loss_risk(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
-    "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
+    "declare an exchange, bind a queue to it and name it in `x-dead-letter-exchange`; or remove `x-message-ttl`",
 );
 /// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream discards a message
 /// as a duplicate unless its sequence number is the highest so far. After a leader change, the
@@ -93,8 +94,8 @@ const STREAM_LEADER_CHANGE: LossRisk = loss_risk(
     "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
 );
 
-const DEAD_LETTER_FIX: &str = "declare the queue with an `x-dead-letter-exchange`, or set `dead-letter-exchange` in a \
-     policy";
+const DEAD_LETTER_FIX: &str = "declare an exchange, bind a queue to it, and name it in this queue's \
+     `x-dead-letter-exchange` or in a policy's `dead-letter-exchange`";
 
 impl Queue {
     /// Describes a durable queue of the type `kind`, as the relay would declare it.
@@ -116,7 +117,7 @@ impl Queue {
     /// Returns the ways in which the queue can lose confirmed messages. A stream's retention is
     /// intended, so it is left out.
     pub(super) fn loss_risks(&self) -> Vec<LossRisk> {
-        let has_dead_letters = self.has_setting("dead-letter-exchange");
+        let has_dead_letters = self.dead_letter_exchange().is_some();
         let is_stream = self.kind == "stream";
 
         let mut risks = Vec::new();
@@ -129,7 +130,7 @@ impl Queue {
         if self.has_setting("expires") {
             risks.push(EXPIRES);
         }
-        if !is_stream && self.has_setting("message-ttl") && !has_dead_letters {
+        if self.expires_messages() && !has_dead_letters {
             risks.push(MESSAGES_EXPIRE);
         }
         if is_stream && self.is_before_version_4 {
@@ -143,6 +144,26 @@ impl Queue {
             risks.push(self.delivery_limit_risk(limit));
         }
         risks
+    }
+
+    pub(super) fn expires_messages(&self) -> bool {
+        self.kind != "stream" && self.has_setting("message-ttl")
+    }
+
+    /// Returns the exchange to which the queue publishes the messages that it would otherwise
+    /// drop. A stream has none.
+    pub(super) fn dead_letter_exchange(&self) -> Option<&str> {
+        self.setting("dead-letter-exchange")?.as_str().filter(|_| self.kind != "stream")
+    }
+
+    /// Returns the routing key of the dead letters, or `None` if they keep their own.
+    pub(super) fn dead_letter_routing_key(&self) -> Option<&str> {
+        self.setting("dead-letter-routing-key")?.as_str()
+    }
+
+    /// Whether a policy that the API does not show could add a loss risk. None can on a stream.
+    pub(super) fn has_unknown_policies(&self) -> bool {
+        self.kind != "stream" && self.effective_policy_definition.is_null()
     }
 
     /// Checks a queue with a length limit, which drops its oldest message when full unless it is
@@ -210,7 +231,7 @@ impl Queue {
     /// replace it.
     fn unlimited_deliveries_fix(&self) -> String {
         let Self { name, vhost, operator_policy, .. } = self;
-        if let Some(policy) = operator_policy {
+        if let Some(policy) = operator_policy.as_deref().filter(|policy| !policy.is_empty()) {
             return format!("add `\"delivery-limit\": -1` to the operator policy `{policy}`");
         }
         let policy = format!("{name}-delivery-limit");
@@ -226,13 +247,17 @@ impl Queue {
             &pattern,
             r#"{"delivery-limit": -1}"#,
         ]);
-        format!("`{set}`, or declare the queue with an `x-dead-letter-exchange`")
+        format!("`{set}`, or {DEAD_LETTER_FIX}")
     }
 
-    /// Whether the queue has the argument `x-key`, or a policy sets `key`.
     fn has_setting(&self, key: &str) -> bool {
+        self.setting(key).is_some()
+    }
+
+    /// Returns the argument `x-key`, or else the value that a policy sets for `key`.
+    fn setting(&self, key: &str) -> Option<&Value> {
         let argument = self.arguments.get(format!("x-{key}"));
-        argument.or_else(|| self.effective_policy_definition.get(key)).is_some()
+        argument.or_else(|| self.effective_policy_definition.get(key))
     }
 }
 

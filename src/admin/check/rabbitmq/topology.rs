@@ -2,22 +2,25 @@
 //! find the queues that a routing key leads to.
 //!
 //! This module does no I/O: `management` reads the objects from the broker. It follows RabbitMQ's
-//! rules for direct, fanout and topic exchanges. For other types (headers, plugins), the outcome is
-//! reported as unknown.
+//! rules for direct, fanout and topic exchanges. A consistent hash exchange counts as a fanout,
+//! because it has a queue for any key. For other types (headers, plugins), every binding may match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::name::Name;
 use super::queue::Queue;
+use crate::admin::check::key_order::HashInput;
 use crate::config::CreateExchanges;
-use crate::primitives::binding_key;
+
+const CONSISTENT_HASH: &str = "x-consistent-hash";
 
 /// An exchange as the management API shows it.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Exchange {
-    name: String,
+    pub(super) name: String,
     /// The exchange type: `direct`, `fanout`, `topic`, `headers`, or that of a plugin.
     #[serde(rename = "type")]
     kind: String,
@@ -43,6 +46,9 @@ pub(super) struct Binding {
     /// Either `queue` or `exchange`.
     destination_type: String,
     routing_key: String,
+    /// The conditions of a headers exchange's binding.
+    #[serde(default)]
+    arguments: Value,
 }
 
 /// A policy as the management API shows it. Only its `alternate-exchange` is used.
@@ -59,8 +65,24 @@ pub(super) struct Topology {
     pub(super) queues: BTreeMap<String, Queue>,
     /// The bindings, keyed by the name of their source exchange.
     bindings: BTreeMap<String, Vec<Binding>>,
-    /// The alternate exchange that each policy sets, keyed by the name of the policy.
-    alternate_exchanges: BTreeMap<String, String>,
+    /// The alternate exchange that each readable policy sets, if any, keyed by the policy's name.
+    alternate_exchanges: BTreeMap<String, Option<String>>,
+}
+
+/// Where the messages to one exchange can go, given what is known of their routing key.
+#[derive(Debug, Default)]
+pub(super) struct Reach {
+    /// The exchanges that they can pass, except the default exchange.
+    pub(super) exchanges: BTreeSet<String>,
+    /// The queues that they can reach, each with what is known of the routing keys that do.
+    pub(super) queues: BTreeSet<(String, Name)>,
+    /// The queues that they reach whatever their headers and the unknown part of their key are.
+    pub(super) certain_queues: BTreeSet<String>,
+    /// Whether they can pass the default exchange with an unknown key. `queues` then omits the
+    /// queues of that exchange, most of which may belong to other applications.
+    pub(super) may_name_any_queue: bool,
+    /// The type of an exchange on their way whose rules are not modeled.
+    unknown_type: Option<String>,
 }
 
 /// Where messages to one exchange with one routing key go.
@@ -91,9 +113,8 @@ impl Topology {
         };
         topology.add_bindings(bindings);
         for Policy { name, definition } in policies {
-            if let Some(Value::String(alternate)) = definition.get("alternate-exchange") {
-                topology.alternate_exchanges.insert(name, alternate.clone());
-            }
+            let alternate = definition.get("alternate-exchange").and_then(Value::as_str);
+            topology.alternate_exchanges.insert(name, alternate.map(str::to_owned));
         }
         topology
     }
@@ -104,16 +125,17 @@ impl Topology {
         }
     }
 
-    /// Returns the exchanges to which `source` can pass a message: those bound to it, and its
-    /// alternate exchange.
-    pub(super) fn next_exchanges(&self, source: &str) -> Vec<String> {
-        let bindings = self.bindings.get(source).into_iter().flatten();
-        let bound = bindings
-            .filter(|binding| binding.destination_type == "exchange")
-            .map(|binding| &*binding.destination);
-        let alternate =
-            self.exchanges.get(source).and_then(|exchange| self.alternate_exchange(exchange));
-        bound.chain(alternate).map(str::to_owned).collect()
+    /// Returns the exchanges that a route means by `name`. An exact name need not exist. An unknown
+    /// name gives none, because most exchanges may belong to other applications.
+    pub(super) fn exchanges_named(&self, name: &Name) -> Vec<String> {
+        if let Some(exact) = name.exact() {
+            return vec![exact.to_owned()];
+        }
+        if name.is_unknown() {
+            return Vec::new();
+        }
+        let matching = self.exchanges.values().filter(|it| !it.internal && name.may_be(&it.name));
+        matching.map(|exchange| exchange.name.clone()).collect()
     }
 
     /// Adds to the model the objects that `run` would declare for these `(exchange, routing key)`
@@ -121,12 +143,18 @@ impl Topology {
     pub(super) fn add_planned_objects(
         &mut self,
         creation: &CreateExchanges,
-        destinations: &BTreeSet<(String, String)>,
+        entries: &BTreeSet<(String, Name)>,
     ) {
-        for (source, routing_key) in destinations {
+        let mut planned = BTreeSet::new();
+        for (source, routing_key) in entries {
             // On the default exchange, the routing key is the name of a queue.
             if source.is_empty() {
-                self.add_planned_queue(creation, routing_key);
+                if let Some(queue) = routing_key.exact() {
+                    self.add_planned_queue(creation, queue);
+                }
+                continue;
+            }
+            if !planned.insert(source) {
                 continue;
             }
             self.exchanges.entry(source.clone()).or_insert_with(|| Exchange {
@@ -145,6 +173,7 @@ impl Topology {
                     destination: queue.clone(),
                     destination_type: "queue".to_owned(),
                     routing_key: key.clone(),
+                    arguments: Value::Null,
                 });
                 self.bindings.entry(source.clone()).or_default().extend(bindings);
             }
@@ -165,67 +194,140 @@ impl Topology {
             _ => {}
         }
 
-        let mut queues = BTreeSet::new();
-        let mut unknown_type = None;
-        // Bindings between exchanges can form a cycle, so each exchange is visited once.
-        let mut seen = BTreeSet::new();
-        let mut to_visit = vec![exchange];
-        while let Some(name) = to_visit.pop() {
-            if !seen.insert(name) {
-                continue;
-            }
-            if name.is_empty() {
-                // Every queue is bound to the default exchange by its name.
-                queues.extend(self.queues.get(routing_key).map(|queue| queue.name.clone()));
-                continue;
-            }
-            let Some(exchange) = self.exchanges.get(name) else { continue };
-            let Some(matches) = key_matcher(&exchange.kind) else {
-                unknown_type.get_or_insert_with(|| exchange.kind.clone());
-                continue;
-            };
-
-            let bindings = self.bindings.get(name).map_or(&[][..], Vec::as_slice);
-            let mut matching = bindings
-                .iter()
-                .filter(|binding| matches(&binding.routing_key, routing_key))
-                .peekable();
-            if matching.peek().is_none() {
-                to_visit.extend(self.alternate_exchange(exchange));
-            }
-            for Binding { destination, destination_type, .. } in matching {
-                match destination_type.as_str() {
-                    "exchange" => to_visit.push(destination),
-                    _ => queues.extend([destination.clone()]),
-                }
-            }
-        }
-
-        match unknown_type {
-            _ if !queues.is_empty() => RoutingOutcome::Queues(queues),
+        let reach = self.reach(exchange, &Name::Exact(routing_key.to_owned()));
+        match reach.unknown_type {
+            _ if !reach.certain_queues.is_empty() => RoutingOutcome::Queues(reach.certain_queues),
             Some(kind) => RoutingOutcome::Unknown(kind),
             None => RoutingOutcome::Unroutable,
         }
+    }
+
+    /// Follows the messages to `exchange` with `routing_key` through the bindings and the alternate
+    /// exchanges.
+    pub(super) fn reach(&self, exchange: &str, routing_key: &Name) -> Reach {
+        let mut reach = Reach::default();
+        // Bindings between exchanges can form a cycle, so each step is taken once.
+        let mut seen = BTreeSet::new();
+        // A step is an exchange, the keys that arrive there, and whether all the messages do.
+        let mut to_visit = vec![(exchange, routing_key.clone(), true)];
+        while let Some((name, key, is_certain)) = to_visit.pop() {
+            if !seen.insert((name, key.clone(), is_certain)) {
+                continue;
+            }
+            if name.is_empty() {
+                self.follow_default_exchange(&key, is_certain, &mut reach);
+                continue;
+            }
+            let Some(exchange) = self.exchanges.get(name) else { continue };
+            reach.exchanges.insert(name.to_owned());
+            if !matches!(exchange.kind.as_str(), "direct" | "topic" | "fanout" | CONSISTENT_HASH) {
+                reach.unknown_type.get_or_insert_with(|| exchange.kind.clone());
+            }
+
+            let mut routes_some = false;
+            let mut routes_all = false;
+            for binding in self.bindings_of(name) {
+                let Some((matching_keys, matches_all)) = binding.pass(&exchange.kind, &key) else {
+                    continue;
+                };
+                routes_some = true;
+                routes_all |= matches_all;
+                let gets_all = is_certain && matches_all;
+                if binding.destination_type == "exchange" {
+                    to_visit.push((binding.destination.as_str(), matching_keys, gets_all));
+                } else {
+                    reach.add_queue(&binding.destination, matching_keys, gets_all);
+                }
+            }
+            if !routes_all && let Some(alternate) = self.alternate_exchange(exchange) {
+                to_visit.push((alternate, key, is_certain && !routes_some));
+            }
+        }
+        reach
+    }
+
+    /// Adds the queues that `key` may name. Every queue is bound to the default exchange by its
+    /// name.
+    fn follow_default_exchange(&self, key: &Name, is_certain: bool, reach: &mut Reach) {
+        if key.is_unknown() {
+            reach.may_name_any_queue = true;
+            return;
+        }
+        for queue in self.queues.keys().filter(|queue| key.may_be(queue)) {
+            let gets_all = is_certain && key.exact().is_some();
+            reach.add_queue(queue, Name::Exact(queue.clone()), gets_all);
+        }
+    }
+
+    /// Returns what the exchange `name` hashes, if it is a consistent hash exchange.
+    pub(super) fn hash_input(&self, name: &str) -> Option<HashInput> {
+        let exchange = self.exchanges.get(name).filter(|it| it.kind == CONSISTENT_HASH)?;
+        let argument =
+            |key: &str| exchange.arguments.get(key).and_then(Value::as_str).map(str::to_owned);
+        let header = argument("hash-header").map(HashInput::Header);
+        let property = argument("hash-property").map(HashInput::Property);
+        Some(header.or(property).unwrap_or(HashInput::RoutingKey))
+    }
+
+    /// Returns `(destination, header, value)` for each number or boolean with which the exchange
+    /// `name` compares a header, if it is a headers exchange.
+    pub(super) fn non_text_header_conditions(&self, name: &str) -> Vec<(&str, &str, &Value)> {
+        let mut conditions = Vec::new();
+        if self.exchanges.get(name).is_none_or(|exchange| exchange.kind != "headers") {
+            return conditions;
+        }
+        for binding in self.bindings_of(name) {
+            for (header, value) in binding.arguments.as_object().into_iter().flatten() {
+                // Arguments with `x-` are options, and the relay's own headers need not be text.
+                let is_reserved = header.starts_with("x-") || header.starts_with("pgoutbox-");
+                if !is_reserved && (value.is_number() || value.is_boolean()) {
+                    conditions.push((binding.destination.as_str(), header.as_str(), value));
+                }
+            }
+        }
+        conditions
+    }
+
+    /// Returns the name of the policy that applies to `exchange`, if it could not be read.
+    pub(super) fn hidden_policy<'a>(&self, exchange: &'a Exchange) -> Option<&'a str> {
+        let policy = exchange.policy.as_deref().filter(|policy| !policy.is_empty())?;
+        (!self.alternate_exchanges.contains_key(policy)).then_some(policy)
+    }
+
+    fn bindings_of(&self, exchange: &str) -> &[Binding] {
+        self.bindings.get(exchange).map_or(&[][..], Vec::as_slice)
     }
 
     /// Returns the exchange that receives what `exchange` cannot route. Its own argument overrides
     /// a policy.
     fn alternate_exchange<'a>(&'a self, exchange: &'a Exchange) -> Option<&'a str> {
         let own = exchange.arguments.get("alternate-exchange").and_then(Value::as_str);
-        let by_policy =
-            || self.alternate_exchanges.get(exchange.policy.as_ref()?).map(String::as_str);
+        let by_policy = || self.alternate_exchanges.get(exchange.policy.as_ref()?)?.as_deref();
         own.or_else(by_policy)
     }
 }
 
-/// Returns the function with which an exchange of the type `kind` matches a binding key against a
-/// routing key. Returns `None` for a type that does not route by the keys alone.
-fn key_matcher(kind: &str) -> Option<fn(&str, &str) -> bool> {
-    match kind {
-        "direct" => Some(|binding, key| binding == key),
-        "fanout" => Some(|_, _| true),
-        "topic" => Some(binding_key::matches),
-        _ => None,
+impl Binding {
+    /// Matches the messages with `key` against this binding of an exchange of the type `kind`.
+    /// Returns the keys of those that can pass, and whether all do. It is `None` if none can.
+    fn pass(&self, kind: &str, key: &Name) -> Option<(Name, bool)> {
+        let is_exact = key.exact().is_some();
+        let binding_key = self.routing_key.as_str();
+        Some(match kind {
+            "direct" => (key.through_direct_binding(binding_key)?, is_exact),
+            "topic" => (key.through_topic_binding(binding_key)?, is_exact || binding_key == "#"),
+            "fanout" | CONSISTENT_HASH => (key.clone(), true),
+            _ => (key.clone(), false),
+        })
+    }
+}
+
+impl Reach {
+    fn add_queue(&mut self, name: &str, keys: Name, is_certain: bool) {
+        self.queues.insert((name.to_owned(), keys));
+        if is_certain {
+            self.certain_queues.insert(name.to_owned());
+        }
     }
 }
 
@@ -265,6 +367,7 @@ mod tests {
                 false => "queue".to_owned(),
             },
             routing_key: (*key).to_owned(),
+            arguments: Value::Null,
         };
         bindings.iter().map(binding).collect()
     }
@@ -302,7 +405,6 @@ mod tests {
         );
         assert_eq!(topology.route("A", "x"), to_queues(&["q"]));
         assert_eq!(topology.route("A", "y"), RoutingOutcome::Unroutable);
-        assert_eq!(topology.next_exchanges("C"), ["A"]);
     }
 
     #[test]
@@ -323,7 +425,6 @@ mod tests {
         assert_eq!(topology.route("A", "x"), to_queues(&["q"]));
         assert_eq!(topology.route("A", "y"), to_queues(&["rest"]));
         assert_eq!(topology.route("B", "y"), to_queues(&["rest"]));
-        assert_eq!(topology.next_exchanges("B"), ["Else"]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use crate::support::PrivateRabbit;
 on_each_rabbitmq!(
     a_broker_limit_below_the_largest_event_is_reported,
     a_queue_with_a_delivery_limit_is_reported,
+    a_length_limit_from_a_policy_is_reported,
     a_resource_alarm_is_named,
 );
 
@@ -64,6 +65,20 @@ async fn a_queue_with_a_delivery_limit_is_reported(version: RabbitVersion) {
         let policies = rabbit.node().ctl(&policies);
         assert!(policies.contains(r#"{<<"delivery-limit">>, -1}"#), "{policies}");
     }
+}
+
+/// The two versions show a queue's policy in different ways.
+async fn a_length_limit_from_a_policy_is_reported(version: RabbitVersion) {
+    let database = Database::create(version.postgres(), "policy").await;
+    database.create_outbox().await;
+    let rabbit = Rabbit::create(version, "policy");
+    rabbit.set_policy("short", "^mail$", json!({"max-length": 5}));
+    rabbit.create_exchange(EXCHANGE, "topic", json!({}));
+    rabbit.create_queue("mail", QueueKind::Classic, json!({}));
+    rabbit.bind(EXCHANGE, "mail", "#");
+
+    let settings = rabbit_settings_with_management(&database, &rabbit);
+    wait_for_warning(&settings, &["queue `mail`", "drops its oldest message"]).await;
 }
 
 async fn a_resource_alarm_is_named(version: RabbitVersion) {

@@ -13,6 +13,8 @@ on_rabbitmq!(
     check_reports_unbound_routing_keys_and_queues_that_drop_messages,
     check_reports_what_it_cannot_verify_without_the_management_api,
     check_reads_every_page_and_follows_alternate_exchanges,
+    check_follows_routes_and_dead_letters_while_the_outbox_is_empty,
+    check_names_a_header_that_is_bound_with_a_number,
 );
 
 async fn check_reports_unbound_routing_keys_and_queues_that_drop_messages(version: RabbitVersion) {
@@ -42,6 +44,8 @@ async fn check_reports_unbound_routing_keys_and_queues_that_drop_messages(versio
     assert_eq!(
         queue_warnings(&report),
         [
+            "sink `tasks` queue `kept` drops its dead letters: its dead letter exchange `late` does \
+             not exist",
             "sink `tasks` queue `small` drops its oldest message when it is full (`x-overflow` is \
              `drop-head`, the default)",
             "sink `tasks` queue `work` drops expired messages (`x-message-ttl`) and has no \
@@ -67,9 +71,9 @@ async fn check_reports_what_it_cannot_verify_without_the_management_api(version:
     fixture.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
     let report = check(&fixture.without_management).await;
     assert_eq!(report.findings("error"), [] as [&str; 0]);
-    let unchecked_note = "sink `tasks` alarms, bindings and queues are not checked: this requires the RabbitMQ \
-                management API (`management: {url: …}`)";
-    assert!(report.findings("ok").contains(&unchecked_note.to_owned()), "{report:?}");
+    // A finding with the severity `ok` and a fix is printed as a note.
+    let fix = report.expect_finding_and_get_fix("ok", &["bindings and queues are not checked"]);
+    assert!(fix.contains("`management: {url: …}`"), "{fix}");
 
     // Without credentials for the management API, `check` uses the relay's user, who has no access
     // to it.
@@ -105,6 +109,43 @@ async fn check_reads_every_page_and_follows_alternate_exchanges(version: RabbitV
         report.findings("ok").iter().any(|line| line.contains("bound to queues: rest")),
         "{report:?}"
     );
+}
+
+async fn check_follows_routes_and_dead_letters_while_the_outbox_is_empty(version: RabbitVersion) {
+    let fixture = Fixture::new(version, "empty").await;
+    let rabbit = &fixture.rabbit;
+    rabbit.create_exchange(EXCHANGE, "topic", json!({}));
+    rabbit.create_queue("work", QueueKind::Classic, json!({}));
+    let expiring = json!({"x-message-ttl": 1000, "x-dead-letter-exchange": "dead"});
+    rabbit.create_queue("mail", QueueKind::Classic, expiring);
+    rabbit.bind(EXCHANGE, "mail", "order.*");
+    let report = check(&fixture.settings).await;
+    report.expect_finding_and_get_fix("warning", &["queue `mail`", "`dead` does not exist"]);
+    report.expect_finding_and_get_fix("ok", &["route 2", "are not checked"]);
+
+    rabbit.create_exchange("dead", "fanout", json!({}));
+    let report = check(&fixture.settings).await;
+    report.expect_finding_and_get_fix("warning", &["queue `mail`", "`dead` has no queue"]);
+
+    rabbit.create_queue("small", QueueKind::Classic, json!({"x-max-length": 5}));
+    rabbit.bind("dead", "small", "");
+    let warnings = queue_warnings(&check(&fixture.settings).await);
+    let [warning] = &warnings[..] else { panic!("{warnings:#?}") };
+    assert!(warning.contains("queue `small` drops its oldest message"), "{warning}");
+}
+
+async fn check_names_a_header_that_is_bound_with_a_number(version: RabbitVersion) {
+    let fixture = Fixture::new(version, "headers").await;
+    let rabbit = &fixture.rabbit;
+    rabbit.create_exchange(EXCHANGE, "headers", json!({}));
+    rabbit.create_queue("work", QueueKind::Classic, json!({}));
+    let binding = json!({"routing_key": "", "arguments": {"version": 2}});
+    let path = ["bindings", rabbit.name(), "e", EXCHANGE, "q", "work"];
+    rabbit.node().management.post(&path, &binding);
+
+    let report = check(&fixture.settings).await;
+    let fix = report.expect_finding_and_get_fix("warning", &["`version`", "headers as text"]);
+    assert!(fix.contains(r#"`"2"`"#), "{fix}");
 }
 
 fn queue_warnings(report: &CheckReport) -> Vec<String> {
