@@ -9,7 +9,8 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::preflight::danger::{Danger, list_standbys_by_name, stop_waiting_for_standby};
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::replication::walsender::{
-    can_stream_large_transactions, matching_standby_name, parse_identifier_list,
+    DYNAMIC_WAL_LEVEL_VERSION, can_stream_large_transactions, matching_standby_name,
+    parse_identifier_list,
 };
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Finding;
@@ -23,9 +24,6 @@ const MIN_SUPPORTED_VERSION: i32 = 150_000;
 const ORIGIN_OPTION_VERSION: i32 = 160_000;
 /// The first version that this release was not tested with.
 const FIRST_UNTESTED_VERSION: i32 = 200_000;
-/// The first version in which the default `wal_level = replica` suffices, because a logical slot
-/// raises the level.
-const DYNAMIC_WAL_LEVEL_VERSION: i32 = 190_000;
 
 const SERVER_STATE_SQL: &str = "\
 SELECT current_setting('server_version_num')::integer,

@@ -1,6 +1,8 @@
 //! Checks the other hosts of the connection string: whether the slot would survive their promotion,
 //! and whether one of them is a second primary. A *standby* is a database server here.
 
+mod prerequisites;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use self::prerequisites::{Prerequisite, StandbySettings};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot;
@@ -26,7 +29,7 @@ const HOST_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 const SERVER_SQL: &str = "\
 SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
        extract(epoch FROM pg_postmaster_start_time())::text AS started,
-       coalesce(current_setting('sync_replication_slots', true) = 'on', false) AS synchronizes,
+       coalesce(slot -> 'synced' = 'true', false) AS is_native_copy,
        CASE WHEN slot IS NULL THEN 'missing'
             WHEN slot -> 'failover' = 'true' AND slot -> 'synced' = 'false' THEN 'stale'
             WHEN slot ->> 'wal_status' = 'lost' OR slot ->> 'invalidation_reason' IS NOT NULL THEN 'invalid'
@@ -42,6 +45,9 @@ pub struct StandbySlot {
     /// `host:port/database`.
     pub server: String,
     pub copy: SlotCopy,
+    /// What the host lacks to create a copy, or to keep its copy up to date.
+    #[serde(skip)]
+    unmet: Vec<Prerequisite>,
 }
 
 /// The state of a host's copy of the slot, or the reason why the question does not apply.
@@ -69,8 +75,9 @@ struct ServerRow {
     /// same server.
     started: String,
     is_standby: bool,
-    /// Whether `sync_replication_slots` is on.
-    synchronizes: bool,
+    /// Whether PostgreSQL's own synchronization has created the slot, and not a tool such as
+    /// Patroni.
+    is_native_copy: bool,
     copy: SlotCopy,
 }
 
@@ -90,10 +97,10 @@ pub async fn check_slot_copies(
 
     let primary = &describe_server(primary, name).await?;
     let check_host = async |server: &Settings| {
-        let copy =
-            timeout(HOST_CHECK_TIMEOUT, check_slot_copy(server, primary, name, drop_stale)).await;
-        let copy = copy.ok().and_then(Result::ok).unwrap_or(SlotCopy::Unknown);
-        StandbySlot { server: server.to_string(), copy }
+        let check = check_slot_copy(server, primary, name, drop_stale);
+        let found = timeout(HOST_CHECK_TIMEOUT, check).await.ok().and_then(Result::ok);
+        let (copy, unmet) = found.unwrap_or((SlotCopy::Unknown, Vec::new()));
+        StandbySlot { server: server.to_string(), copy, unmet }
     };
 
     let mut checks = Vec::new();
@@ -115,36 +122,47 @@ pub async fn other_primaries(
     Ok(servers)
 }
 
-/// Connects to `server`, and does the work of [`check_slot_copies`] for that host.
+/// Connects to `server`, and does the work of [`check_slot_copies`] for that host. Returns the
+/// state of its copy, and its unmet prerequisites.
 async fn check_slot_copy(
     server: &Settings,
     primary: &ServerRow,
     name: &str,
     drop_stale: bool,
-) -> Result<SlotCopy, Failure> {
+) -> Result<(SlotCopy, Vec<Prerequisite>), Failure> {
     let session = connect(server, "pgoutbox standby check").await?;
     let found = describe_server(&session, name).await?;
     if found.system != primary.system {
-        return Ok(SlotCopy::Unknown);
+        return Ok((SlotCopy::Unknown, Vec::new()));
     }
     if !found.is_standby {
         let is_same = found.started == primary.started;
-        return Ok(if is_same { SlotCopy::Unknown } else { SlotCopy::Primary });
+        let copy = if is_same { SlotCopy::Unknown } else { SlotCopy::Primary };
+        return Ok((copy, Vec::new()));
     }
 
-    if drop_stale && found.copy == SlotCopy::Stale && found.synchronizes {
+    let settings = StandbySettings::read(&session).await?;
+    if drop_stale && found.copy == SlotCopy::Stale && settings.synchronizes {
         // The SQL condition keeps the slot if the standby has been promoted since it was checked.
         match slot::drop_slot(&session, name, "pg_is_in_recovery()").await {
             Ok(()) => {
                 info!(slot = name, %server, "dropped the former primary's slot, which blocked synchronization");
-                return Ok(SlotCopy::Missing);
+                return Ok((SlotCopy::Missing, settings.unmet()));
             }
             Err(failure) => {
                 warn!(slot = name, %server, %failure, "cannot drop the former primary's slot");
             }
         }
     }
-    Ok(found.copy)
+
+    // A copy that another tool maintains does not depend on PostgreSQL's synchronization.
+    let needs_synchronization = found.copy == SlotCopy::Missing || found.is_native_copy;
+    let mut unmet = if needs_synchronization { settings.unmet() } else { Vec::new() };
+    if found.is_native_copy {
+        // The copy proves that the server knows a database. RDS has its own setting for that.
+        unmet.retain(|it| *it != Prerequisite::Dbname);
+    }
+    Ok((found.copy, unmet))
 }
 
 async fn describe_server(session: &SqlSession, name: &str) -> Result<ServerRow, Failure> {
@@ -170,16 +188,21 @@ impl StandbySlot {
         (self.copy == SlotCopy::Primary).then(|| Advice { cause, fix: fix.to_owned() })
     }
 
-    /// Returns why a promotion would lose the slot `name`, and the fix. `None` if the slot would
-    /// survive, or that is unknown.
+    /// Whether the host is a standby that must be restarted with another `wal_level`.
+    pub fn lacks_wal_level(&self) -> bool {
+        self.unmet.contains(&Prerequisite::WalLevel)
+    }
+
+    /// Returns why a promotion would lose the slot `name` or its position, and the fix. `None` if
+    /// the slot would survive, or that is unknown.
     pub fn failover_problem(&self, name: &str) -> Option<Advice> {
         let (problem, fix) = match self.copy {
-            SlotCopy::Synchronized | SlotCopy::Primary | SlotCopy::Unknown => return None,
-            SlotCopy::Missing => (
-                "has no copy of it",
-                "set `sync_replication_slots = on` and `hot_standby_feedback = on` there (PostgreSQL 17+), with \
-                 `primary_slot_name`, and a `dbname` in `primary_conninfo`".to_owned(),
-            ),
+            SlotCopy::Primary | SlotCopy::Unknown => return None,
+            SlotCopy::Synchronized if self.unmet.is_empty() => return None,
+            SlotCopy::Synchronized => {
+                ("has a copy that no longer advances", prerequisites::fix(&self.unmet))
+            }
+            SlotCopy::Missing => ("has no copy of it", prerequisites::fix(&self.unmet)),
             SlotCopy::Temporary => (
                 "has only a temporary copy, which a promotion drops",
                 "keep the relay running and the database writing until the copy becomes permanent".to_owned(),
@@ -193,7 +216,11 @@ impl StandbySlot {
                 format!("on that standby: `SELECT pg_drop_replication_slot({})`", literal(name)),
             ),
         };
-        let cause = format!("standby `{}` {problem}", self.server);
+        let mut cause = format!("standby `{}` {problem}", self.server);
+        if !self.unmet.is_empty() {
+            cause.push_str("; it lacks ");
+            cause.push_str(&prerequisites::names(&self.unmet));
+        }
         Some(Advice { cause, fix })
     }
 }

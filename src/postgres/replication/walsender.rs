@@ -10,6 +10,10 @@ use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
+/// The first `server_version_num` in which the default `wal_level = replica` suffices, because a
+/// logical slot raises the level.
+pub(in crate::postgres) const DYNAMIC_WAL_LEVEL_VERSION: i32 = 190_000;
+
 /// An SQL condition that holds while a walsender is decoding. The query must alias its row of
 /// `pg_stat_activity` as `activity`.
 ///
@@ -153,8 +157,8 @@ pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
     parse_identifier_list(names)
 }
 
-/// Splits a comma-separated list of identifiers, and unquotes them. Within quotes, a comma is
-/// literal and `""` is one quote.
+/// Splits a comma-separated list of identifiers as PostgreSQL does, which folds an unquoted name to
+/// lower case. Within quotes, a comma is literal and `""` is one quote.
 pub(in crate::postgres) fn parse_identifier_list(text: &str) -> Vec<String> {
     let mut names = vec![String::new()];
     let mut quoted = false;
@@ -166,7 +170,7 @@ pub(in crate::postgres) fn parse_identifier_list(text: &str) -> Vec<String> {
             ',' if !quoted => names.push(String::new()),
             char => {
                 if let Some(name) = names.last_mut() {
-                    name.push(char);
+                    name.push(if quoted { char } else { char.to_ascii_lowercase() });
                 }
             }
         }
@@ -181,6 +185,11 @@ mod tests {
     #[test]
     fn a_doubled_quote_is_part_of_a_quoted_name() {
         assert_eq!(parse_identifier_list(r#""a""b", "", "c"",d""#), ["a\"b", "c\",d"]);
+    }
+
+    #[test]
+    fn only_unquoted_names_are_folded_to_lower_case() {
+        assert_eq!(parse_identifier_list(r#"Standby, "Standby""#), ["standby", "Standby"]);
     }
 
     #[test]

@@ -71,6 +71,13 @@ pub(super) async fn check(
         return Ok(copies.iter().filter_map(split_brain).collect());
     }
 
+    // A standby's `wal_level` comes first. Until it is right, the other fixes can shut that standby
+    // down, and a cluster manager applies them to every server at once.
+    if copies.iter().any(StandbySlot::lacks_wal_level) {
+        let lacking = copies.iter().filter(|standby| standby.lacks_wal_level());
+        return Ok(lacking.map(|standby| copy_finding(name, standby)).collect());
+    }
+
     // `Unknown` means that the host did not answer as a standby of this server.
     let no_standby_answered = copies.iter().all(|it| it.copy == SlotCopy::Unknown);
     let is_copied = if no_standby_answered {
@@ -170,7 +177,9 @@ fn patroni_warning(slot: &str, database: &str, cluster: &str, is_failover_slot: 
         );
         let edit = edit("--pg", &["sync_replication_slots=on", "hot_standby_feedback=on"]);
         return Finding::warning(subject, message).fix(format!(
-            "`{edit}` (requires Patroni 4.1 or newer; older versions drop failover slots)"
+            "first restart any member on which a change of the WAL level is pending, or this can \
+             shut it down: `{edit}` (requires Patroni 4.1 or newer; older versions drop failover \
+             slots)"
         ));
     }
 
@@ -236,8 +245,8 @@ fn not_a_failover_slot_warning(settings: &Settings, name: &str) -> Finding {
     let message =
         format!("is not a failover slot, and this server has a standby: {FAILOVER_CONSEQUENCE}");
     Finding::warning(format!("slot `{name}`"), message).fix(format!(
-        "stop the relay and run `{psql}`; on the standby, set `sync_replication_slots = on` and \
-         `hot_standby_feedback = on`"
+        "stop the relay and run `{psql}`; then have each standby copy the slot, see \
+         docs/high-availability.md#postgresql-failover"
     ))
 }
 

@@ -168,7 +168,8 @@ async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
     init(&database, &settings, &["--create-table"]).await;
     database.sql().value("SELECT pg_create_physical_replication_slot('s1')").await;
     let sql = database.sql();
-    sql.alter_system("synchronized_standby_slots", "s1").await;
+    // PostgreSQL folds this name to lower case.
+    sql.alter_system("synchronized_standby_slots", "S1").await;
     let show_setting = "SHOW synchronized_standby_slots";
     wait_until("the setting", async || (!sql.value(show_setting).await?.is_empty()).then_some(()))
         .await;
