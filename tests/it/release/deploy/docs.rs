@@ -1,10 +1,10 @@
 //! The submodules test that the documentation agrees with the repository and the binary. This
 //! module finds the files that they check.
 //!
-//! `quickstart`, `production` and `testing` each run the commands of one guide. `examples`
-//! validates the YAML examples, `runbook_names` checks the names that the runbooks use, and
-//! `samples` records the program output that the manual shows. The helper `markdown` parses a page,
-//! and `shell` runs its commands.
+//! `quickstart`, `production`, `failover` and `testing` each run the commands of one guide.
+//! `examples` validates the YAML examples, `runbook_names` checks the names that the runbooks use,
+//! and `samples` records the program output that the manual shows. The helper `markdown` parses a
+//! page, and `shell` runs its commands.
 
 mod markdown;
 mod shell;
@@ -14,6 +14,7 @@ mod cli_reference;
 mod runbook_names;
 mod quickstart;
 mod production;
+mod failover;
 mod samples;
 mod testing;
 
