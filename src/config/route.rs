@@ -21,7 +21,7 @@ use super::schema::parse_schema;
 use super::sink::{DESTINATION_KEYS, DeclaredSink};
 use super::target::parse_target;
 use super::{
-    CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Location, RejectionPolicy,
+    CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Filter, Location, RejectionPolicy,
     SchemaConfig, SinkConfig, TableConfig, TargetConfig, TemplatePart, TemplateText,
 };
 use crate::schema::{RecordPart, Subjects};
@@ -367,9 +367,9 @@ fn parse_route(
             // `null` disables the default column.
             (Some(field), Some(_)) if field.is_null()? => None,
             (_, Some(column)) => {
-                Some(fields.read_or("headers_from", column, Field::column_template)?)
+                Some(fields.read_or("headers_from", column, parse_headers_from)?)
             }
-            (_, None) => fields.read("headers_from", Field::column_template)?,
+            (_, None) => fields.read("headers_from", parse_headers_from)?,
         },
         message,
         omit: Vec::new(),
@@ -385,6 +385,20 @@ fn parse_route(
         amazon::check_route(&fields, &route, sink_name, settings)?;
     }
     Ok(route)
+}
+
+/// Parses a column name, which may be followed by `|from_base64`.
+fn parse_headers_from(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+    let mut template = field.column_template()?;
+    if let [TemplatePart::Placeholder(name, filters)] = &mut *template.parts
+        && let Some((column, filter)) = name.rsplit_once('|')
+        && filter.trim() == Filter::FromBase64.name()
+    {
+        let column = column.trim().to_owned();
+        *name = column;
+        filters.push(Filter::FromBase64);
+    }
+    Ok(template)
 }
 
 /// Parses a column name or `{column: NAME, optional: true}`. For an optional column, the template's

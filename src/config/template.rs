@@ -53,10 +53,14 @@ pub enum Filter {
     /// Extracts a W3C `traceparent`, which the value holds either directly or as serialized Java
     /// properties.
     Traceparent,
+    /// Decodes Base64.
+    FromBase64,
+    /// Writes the text as a JSON string with its quotes, for a template that spells out JSON.
+    Quote,
 }
 
 impl Filter {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::Lower,
         Self::Upper,
         Self::EpochMs,
@@ -64,6 +68,8 @@ impl Filter {
         Self::Text,
         Self::Json,
         Self::Traceparent,
+        Self::FromBase64,
+        Self::Quote,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -75,6 +81,8 @@ impl Filter {
             Self::Text => "text",
             Self::Json => "json",
             Self::Traceparent => "traceparent",
+            Self::FromBase64 => "from_base64",
+            Self::Quote => "quote",
         }
     }
 
@@ -88,6 +96,8 @@ impl Filter {
             Self::Text => "Text",
             Self::Json => "Json",
             Self::Traceparent => "Traceparent",
+            Self::FromBase64 => "FromBase64",
+            Self::Quote => "Quote",
         }
     }
 

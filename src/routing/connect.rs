@@ -21,3 +21,4 @@ mod field;
 mod encoder;
 
 pub(super) use encoder::Encoder;
+pub(super) use java::write_string;

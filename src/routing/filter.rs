@@ -1,8 +1,11 @@
 //! Implements the filters that transform a placeholder's value in a template, as in
 //! `${aggregate_type|lower}`.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::IgnoredAny;
 
+use super::connect;
 use crate::config::Filter;
 use crate::outbox::time_micros;
 
@@ -26,10 +29,10 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
             text.make_ascii_uppercase();
             return Some(());
         }
-        Filter::Lower => std::str::from_utf8(text).ok()?.to_lowercase(),
-        Filter::Upper => std::str::from_utf8(text).ok()?.to_uppercase(),
-        Filter::EpochMs => parse_epoch_micros(text)?.div_euclid(1000).to_string(),
-        Filter::EpochUs => parse_epoch_micros(text)?.to_string(),
+        Filter::Lower => std::str::from_utf8(text).ok()?.to_lowercase().into_bytes(),
+        Filter::Upper => std::str::from_utf8(text).ok()?.to_uppercase().into_bytes(),
+        Filter::EpochMs => parse_epoch_micros(text)?.div_euclid(1000).to_string().into_bytes(),
+        Filter::EpochUs => parse_epoch_micros(text)?.to_string().into_bytes(),
         // These two do not change the text. They matter when the placeholder is part of a JSON
         // message. With the filter `text`, the value is quoted as a string. With `json`, it is
         // embedded as it is, and must therefore be valid JSON.
@@ -37,10 +40,17 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
         Filter::Json => return is_json(text).then_some(()),
         // A missing or malformed trace context gives empty text, so that it does not make the event
         // undeliverable.
-        Filter::Traceparent => extract_traceparent(text).unwrap_or_default().to_owned(),
+        Filter::Traceparent => extract_traceparent(text).unwrap_or_default().as_bytes().to_vec(),
+        Filter::FromBase64 => STANDARD.decode(&*text).ok()?,
+        // The escapes are Kafka Connect's, so that a key keeps the partition that Debezium gave it.
+        Filter::Quote => {
+            let mut quoted = String::new();
+            connect::write_string(std::str::from_utf8(text).ok()?, &mut quoted);
+            quoted.into_bytes()
+        }
     };
     buffer.truncate(start);
-    buffer.extend_from_slice(replacement.as_bytes());
+    buffer.extend_from_slice(&replacement);
     Some(())
 }
 
@@ -91,6 +101,18 @@ mod tests {
             assert_eq!(filtered(Filter::Lower, text).unwrap(), lower);
             assert_eq!(filtered(Filter::Upper, text).unwrap(), upper);
         }
+    }
+
+    #[test]
+    fn base64_is_decoded() {
+        assert_eq!(filtered(Filter::FromBase64, "ZXU=").unwrap(), "eu");
+        assert_eq!(filtered(Filter::FromBase64, "not Base64"), None);
+    }
+
+    #[test]
+    fn quoted_text_is_a_json_string() {
+        assert_eq!(filtered(Filter::Quote, "a\"b\\c\n").unwrap(), r#""a\"b\\c\n""#);
+        assert_eq!(filtered(Filter::Quote, "17").unwrap(), r#""17""#);
     }
 
     #[test]

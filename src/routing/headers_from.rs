@@ -12,15 +12,21 @@ use serde_json::value::RawValue;
 
 use super::error::RoutingError;
 use super::event::Headers;
+use super::filter;
 use super::row::{Row, ValueSource};
+use crate::config::Filter;
 
 /// Adds a header for each member of the JSON object in `column`, sorted by name. Existing headers
-/// are not overwritten, and a NULL column adds nothing.
+/// are not overwritten, and a NULL column adds nothing. The column's filters apply to each value.
 pub(super) fn add_json_members(
     row: &Row<'_>,
     column: &ValueSource,
     headers: &mut Headers,
 ) -> Result<(), RoutingError> {
+    let (column, filters) = match column {
+        ValueSource::Filtered(column, filters) => (&**column, filters.as_slice()),
+        _ => (column, &[][..]),
+    };
     let Some(text) = row.text(column)? else { return Ok(()) };
     let invalid_headers = || RoutingError::InvalidHeaders(row.source_name(column));
     // The JSON value `null` is accepted too, and counts as an empty object.
@@ -36,7 +42,14 @@ pub(super) fn add_json_members(
     let mut names = headers.names.to_vec();
     for (name, value) in members {
         let index = next_header_index(&names, &name).ok_or_else(invalid_headers)?;
-        let value = header_value(value.get()).ok_or_else(invalid_headers)?;
+        let mut value = header_value(value.get()).ok_or_else(invalid_headers)?;
+        if let Some(value) = &mut value {
+            for filter in filters {
+                *value = filtered(value, *filter).ok_or_else(|| {
+                    RoutingError::InvalidFilterInput(row.source_name(column), filter.name())
+                })?;
+            }
+        }
         headers.values.push((index, value));
         names.push(name.into());
     }
@@ -106,4 +119,12 @@ fn header_value(json: &str) -> Option<Option<Bytes>> {
         }
         _ => Some(Some(Bytes::copy_from_slice(json.as_bytes()))),
     }
+}
+
+/// Returns `None` if `value` is not valid input for `filter`.
+fn filtered(value: &[u8], filter: Filter) -> Option<Bytes> {
+    let mut buffer = value.to_vec();
+    let start = 0;
+    filter::apply(filter, &mut buffer, start)?;
+    Some(Bytes::from(buffer))
 }

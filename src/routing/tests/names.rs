@@ -107,6 +107,15 @@ fn a_default_header_can_be_left_out() {
 }
 
 #[test]
+fn headers_from_can_decode_each_value_from_base64() {
+    let mut router = router("routes: [{headers_from: 'tenant|from_base64'}]");
+    let with_headers = |json: &'static str| order_event(|values| values[TENANT] = Some(json));
+    let routed = expect_routed(&mut router, with_headers(r#"{"a": "ZXU=", "b": null}"#));
+    assert_eq!(headers(&routed)[2..], [("a", Some("eu")), ("b", None)]);
+    assert_eq!(expect_poison(&mut router, with_headers(r#"{"a": "?"}"#)).code, "unfiltered");
+}
+
+#[test]
 fn headers_from_adds_a_header_for_each_json_member() {
     // The sample row's spare text column `tenant` holds the JSON object here.
     let mut router = router("routes: [{headers: {source: shop}, headers_from: tenant}]");
