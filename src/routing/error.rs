@@ -1,6 +1,8 @@
 //! Lists the reasons why an event cannot be routed. The router converts each into an error code,
 //! and a failure with a message and a fix for the operator.
 
+use serde::de::IgnoredAny;
+
 use super::row::{describe_origin, table_name};
 use crate::config::NameRules;
 use crate::outbox::{MISSING_COLUMN_CODE, Shape};
@@ -65,8 +67,9 @@ pub(super) enum RoutingError {
     /// The column of this name should list additional message headers, for example because the
     /// route's `headers_from` setting names it, but its content is invalid.
     InvalidHeaders(String),
-    /// The column of this name should hold JSON, but does not.
-    NotJson(String),
+    /// The column of this name should hold JSON, but does not. The second field is the line and
+    /// the column of the first mistake in its text, if that is known.
+    NotJson(String, Option<(usize, usize)>),
     /// The column of this name has a JSON string whose content may include omitted members.
     OmitFromString(String),
     /// The column of this name does not hold a valid partition number.
@@ -88,6 +91,16 @@ impl RoutingError {
     /// have any length.
     pub(super) fn illegal_name(rules: &'static NameRules, name: &str) -> Self {
         Self::IllegalName(rules, name.chars().take(MAX_QUOTED_NAME_CHARS).collect())
+    }
+
+    /// Creates a `NotJson` error for the `text` of `column`. It quotes none of that text.
+    #[cold]
+    pub(super) fn not_json(column: String, text: &[u8]) -> Self {
+        // Only a parser that builds the values notices invalid Unicode in a string.
+        let syntax_error = serde_json::from_slice::<IgnoredAny>(text).err();
+        let error =
+            syntax_error.or_else(|| serde_json::from_slice::<serde_json::Value>(text).err());
+        Self::NotJson(column, error.map(|error| (error.line(), error.column())))
     }
 
     /// Returns `Some` if a schema from a registry has rejected the event. Such a rejection is
@@ -170,7 +183,11 @@ impl RoutingError {
                     "remove `headers_from` from the route, or route the event elsewhere".to_owned(),
                 ),
             ),
-            Self::NotJson(column) => ("not_json", format!("`{column}` is not JSON"), None),
+            Self::NotJson(name, position) => {
+                let position = position
+                    .map_or_default(|(line, column)| format!(" at line {line}, column {column}"));
+                ("not_json", format!("`{name}` is not JSON{position}"), None)
+            }
             Self::OmitFromString(column) => (
                 "not_json",
                 format!(

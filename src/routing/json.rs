@@ -160,7 +160,7 @@ impl JsonEncoding {
                 write_json_string(require_utf8(&value)?, into);
             }
             Self::UnvalidatedJson if !is_json(&value) => {
-                return Err(RoutingError::NotJson(row.source_name(source)));
+                return Err(RoutingError::not_json(row.source_name(source), &value));
             }
             Self::Boolean | Self::Number | Self::Json | Self::UnvalidatedJson => {
                 into.extend_from_slice(&value);

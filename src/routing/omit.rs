@@ -88,7 +88,7 @@ impl Omission {
         }
 
         let reduced = tree.remove_from(&json).map_err(|error| match error {
-            RemovalError::NotJson => RoutingError::NotJson(row.source_name(source)),
+            RemovalError::NotJson => RoutingError::not_json(row.source_name(source), &json),
             RemovalError::InString => RoutingError::OmitFromString(row.source_name(source)),
         })?;
         Ok(match source {

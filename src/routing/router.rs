@@ -83,9 +83,9 @@ pub struct Undeliverable {
     /// The hash of the event's ordering key, if the event has a key that can be read. The later
     /// events of that key must not overtake it.
     pub ordering_key: Option<u64>,
-    /// Whether the event could belong to any key of its table or message prefix. That is so for a
-    /// logical message whose content cannot be read, and for a row whose columns are uncertain
-    /// after a migration.
+    /// Whether the event could belong to any key of its table or message prefix. That is so if the
+    /// value that holds its key cannot be read, and for a row whose columns are uncertain after a
+    /// migration.
     pub has_unknown_key: bool,
     /// This is set if the loaded schema versions reject the event, but the registry may have a
     /// newer one that accepts it. The core uses it to have the versions fetched again before
@@ -294,12 +294,11 @@ impl Router {
         let completed = event.with_former_key();
         let event = completed.as_ref().unwrap_or(event);
         let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
-        let parts = plan.ordering.part_values(&Row::new(event, transaction)).unwrap_or_default();
-        if parts.is_none() && is_unreadable_message(&event.shape) {
-            Some(Vec::new())
-        } else {
-            parts
+        let parts = plan.ordering.part_values(&Row::new(event, transaction));
+        if is_key_unknown(&parts, &event.shape) {
+            return Some(Vec::new());
         }
+        parts.unwrap_or_default()
     }
 
     /// Returns the hash of the event's ordering key without routing the event, or `None` if it has
@@ -498,7 +497,9 @@ fn undeliverable(
     let event = row.event.clone();
     let shape = &event.shape;
     let (code, reason) = error.to_code_and_failure(shape, max_event_size);
-    let ordering_key = plan.ordering.key_hash(row).unwrap_or_default();
+    let key_hash = plan.ordering.key_hash(row);
+    let has_unknown_key = is_key_unknown(&key_hash, shape);
+    let ordering_key = key_hash.unwrap_or_default();
     let route = plan.routes.first_match(row).ok().flatten();
     let target = route.and_then(|route| route.target.as_ref());
     let destination = target.and_then(|it| it.destination(row, name_cache).ok());
@@ -510,16 +511,24 @@ fn undeliverable(
         sink: route.map(|route| route.sink),
         destination: destination.as_ref().map_or_default(Destination::name).into(),
         ordering_key,
-        has_unknown_key: ordering_key.is_none() && is_unreadable_message(shape),
+        has_unknown_key,
         provisional: error.provisional_verdict(),
         event,
     })
 }
 
-/// Returns whether the shape is that of logical messages with unreadable content. A missing payload
-/// identifies them, because every outbox table is required to have a payload column.
-fn is_unreadable_message(shape: &Shape) -> bool {
-    *shape.role(Role::Payload) == RoleSource::Missing
+/// Returns whether an event of `shape` may have an ordering key that cannot be determined. `key` is
+/// the result of reading that key.
+fn is_key_unknown<K>(key: &Result<Option<K>, RoutingError>, shape: &Shape) -> bool {
+    match key {
+        Ok(Some(_)) => false,
+        // The event has no key, unless it is a logical message with unreadable content. A missing
+        // payload identifies that, because every outbox table is required to have a payload column.
+        Ok(None) | Err(RoutingError::MissingColumn(_)) => {
+            *shape.role(Role::Payload) == RoleSource::Missing
+        }
+        Err(_) => true,
+    }
 }
 
 /// Resolves the names of roles, columns and JSON members to the names of their columns, without

@@ -209,7 +209,7 @@ impl<'e> Row<'e> {
             }
             ValueSource::JsonMember(index, path) => {
                 let Some(json) = self.raw_column(*index)? else { return Ok(None) };
-                let not_json = |_| RoutingError::NotJson(self.column_name(*index));
+                let not_json = |_| RoutingError::not_json(self.column_name(*index), json);
                 return member::extract(json, path).map_err(not_json);
             }
             ValueSource::Null(_) => return Ok(None),

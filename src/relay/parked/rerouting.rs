@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::{ParkedEvent, ParkedState};
 use crate::config::Config;
+use crate::outbox::{Role, RoleSource};
 use crate::primitives::sabotage::{self, Fault};
 use crate::routing::{Routed, Router};
 
@@ -54,6 +55,8 @@ impl Rerouter {
 
         // An event from `pg_logical_emit_message` belongs to no table, so its schema name is empty.
         let is_table_row = !event.shape.schema.is_empty();
+        let is_unmapped_row =
+            is_table_row && *event.shape.role(Role::Payload) == RoleSource::Missing;
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),
             destination: match stored.state {
@@ -72,10 +75,9 @@ impl Rerouter {
                 // from that of the later events, or it waits for a gap. The router then returns the
                 // table-wide key, which replaces the stored one.
                 table_wide_key if event.is_held_table_wide() => table_wide_key,
-                // An empty list means that the router cannot determine the key. For a table's row,
-                // that happens if the configuration no longer describes it, so the
-                // stored key is kept.
-                Some(parts) if parts.is_empty() && is_table_row => stored.key.clone(),
+                // An empty list means that the router cannot determine the key. If that is because
+                // the configuration no longer describes the row, the stored key is kept.
+                Some(parts) if parts.is_empty() && is_unmapped_row => stored.key.clone(),
                 key => key,
             },
         }

@@ -296,7 +296,7 @@ fn a_structured_cloudevent_is_one_json_object() {
     assert!(
         message_value(json_route, (TEXT, Some("[1.0]")), NULL_TEXT).ends_with(r#""data":[1.0]}"#)
     );
-    insta::assert_snapshot!(routing_error(json_route, (TEXT, Some("x")), NULL_TEXT), @"table `public.outbox`: `payload` is not JSON");
+    insta::assert_snapshot!(routing_error(json_route, (TEXT, Some("x")), NULL_TEXT), @"table `public.outbox`: `payload` is not JSON at line 1, column 1");
 
     // The route's `value` replaces the payload as the data.
     let route_with_value = format!("value: {{a: '${{x}}'}}, {STRUCTURED_CLOUDEVENTS}");

@@ -101,7 +101,8 @@ fn null_passes_and_text_that_is_not_json_is_undeliverable() {
     for payload in ["", "secret", r#"{"email": "secret""#, r#"{} {"email": "secret"}"#, "[1,,2]"] {
         let poison = expect_poison(&mut router, with_payload(payload));
         assert_eq!(poison.code, "not_json");
-        assert_eq!(poison.reason.to_string(), "table `public.outbox`: `payload` is not JSON");
+        let reason = poison.reason.to_string();
+        assert!(reason.contains("`payload` is not JSON at line 1") && !reason.contains("secret"));
     }
 
     let mut with_tombstones = omitting_email("empty_payload: tombstone");

@@ -205,6 +205,34 @@ fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
     );
 }
 
+#[test]
+fn a_key_in_a_payload_that_cannot_be_read_is_unknown() {
+    let tables = "tables: [{table: public.outbox, order_by: [payload.cust]}]";
+    let text = format!("source: {{postgres: {{url: x, {tables}}}}}");
+    let config_path = None;
+    let mut router =
+        Router::new(&Config::parse(&text, config_path, &|_env_variable| None).unwrap());
+    let mut reason_for = |payload: Value<'static>| {
+        let mut values = [Value::Text(b"a"); 6];
+        values[PAYLOAD] = payload;
+        let row = OutboxEvent { shape: standard_shape(), tuple: Tuple::from_values(values) };
+        assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
+        let poison = expect_poison(&mut router, row);
+        assert!(poison.has_unknown_key);
+        poison.reason.to_string()
+    };
+
+    for (payload, position) in [
+        ("{\"cust\": 1,\n \"n\": NaN}", "at line 2, column 7"),
+        ("\u{feff}{\"cust\": 1}", "at line 1, column 1"),
+        (r#"{"cust": "\ud800"}"#, "at line 1, column"),
+    ] {
+        let reason = reason_for(Value::Text(payload.as_bytes()));
+        assert!(reason.contains(&format!("`payload` is not JSON {position}")), "{reason}");
+    }
+    assert!(reason_for(Value::Omitted(100_000_000)).contains("max_event_size"));
+}
+
 /// A deep copy lets an event stay in memory without keeping the source's whole read buffer alive.
 #[test]
 fn a_deep_copy_has_equal_values_in_another_buffer() {

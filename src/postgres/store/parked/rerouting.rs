@@ -97,7 +97,7 @@ pub async fn reroute(
             // The route or the key may depend on an omitted value, which can be fetched if it fits.
             if row.stored.has_omitted_values()
                 && row.stored.omitted_bytes() <= config.source.limits.max_event_size as u64
-                && (assignment.sink.is_none() || assignment.key.is_none())
+                && (assignment.sink.is_none() || assignment.key.as_ref().is_none_or(Vec::is_empty))
             {
                 read::fetch_omitted(session, &claim.slot, &config.source, &row.stored, &mut event)
                     .await?;

@@ -5,12 +5,13 @@
 use serde_json::json;
 
 use super::{Fixture, REJECT_LARGE_EVENTS};
-use crate::support::{Relay, Server, Settings};
+use crate::support::{Relay, Server, Settings, skip_parked};
 
 on_postgres!(
     a_parked_event_keeps_the_schema_of_its_key,
     an_event_of_a_dropped_table_keeps_the_schema_of_its_key,
     a_member_of_a_json_column_orders_parked_events,
+    an_event_whose_key_cannot_be_read_is_not_overtaken_even_after_a_restart,
 );
 
 /// The key's Connect schema depends on the column's NOT NULL and default, which `pgoutbox.parked`
@@ -88,6 +89,34 @@ async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
     let keys: Vec<_> =
         fixture.reader.read_to_end().iter().map(|it| it.key.clone().unwrap()).collect();
     assert_eq!(keys, [b"b", b"a", b"a"]);
+}
+
+async fn an_event_whose_key_cannot_be_read_is_not_overtaken_even_after_a_restart(server: Server) {
+    let mut fixture = Fixture::with_short_waits(server, "unreadable").await;
+    // The text column `type` holds the JSON with the key, because a `jsonb` is always valid.
+    let table = json!({"table": "public.outbox", "order_by": ["type.key"]});
+    let settings = fixture.settings.clone().with("source.postgres.tables", json!([table]));
+    let insert = |number: u32, json: &str| {
+        format!(
+            "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+             VALUES ('order', 'a', '{json}', jsonb_build_object('n', {number}))"
+        )
+    };
+
+    let mut relay = Relay::streaming(&settings).await;
+    fixture.database.sql().run(&insert(1, r#"{"key": "a", "x": NaN}"#)).await;
+    fixture.database.sql().run(&insert(2, r#"{"key": "a"}"#)).await;
+    fixture.database.wait_parked(1..=2).await;
+    assert!(relay.terminate().await.success());
+
+    let _relay = Relay::streaming(&settings).await;
+    fixture.database.sql().run(&insert(3, r#"{"key": "a"}"#)).await;
+    fixture.database.wait_parked(1..=3).await;
+
+    let first = "SELECT id::text FROM outbox WHERE payload->>'n' = '1'";
+    let id = fixture.database.sql().value(first).await.unwrap();
+    skip_parked(&settings, &[id.as_str()]);
+    fixture.assert_delivered("order", [2, 3]);
 }
 
 /// Retries all parked events without waiting for their backoff. The error "no matching events" is
