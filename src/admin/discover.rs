@@ -96,10 +96,8 @@ impl Catalog {
 /// Returns a finding if the table's payload column has the type `oid`, and so only refers to a
 /// large object.
 pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
-    // Take the column that is guessed to hold the payload, or else the one named `payload`.
     let guess = Guess::of(table);
-    let payload =
-        guess.as_ref().and_then(|it| it.column(Role::Payload)).unwrap_or(Role::Payload.name());
+    let payload = guess.column(Role::Payload)?;
     let column = table.oid_columns.iter().find(|column| *column == payload)?;
     Some(large_object::finding(&table.name, column))
 }

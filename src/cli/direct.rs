@@ -229,6 +229,13 @@ impl DiscoveredSetup {
 
     /// Prints the warnings of `init --example`.
     pub(super) fn warn_about_file(&self) {
+        match &self.layout {
+            TableLayout::Missing => print_step("warning", file::MISSING_TABLE_ADVICE),
+            TableLayout::Partial(guess) => {
+                print_step("warning", &mapping::completion_advice(guess));
+            }
+            TableLayout::Unknown | TableLayout::Standard { .. } | TableLayout::Guessed(_) => {}
+        }
         if let Some(Finding { subject, message, fix: Some(fix), .. }) = &self.payload_warning {
             print_step("warning", &format!("{subject} {message}; {fix}"));
         }

@@ -42,7 +42,7 @@ const DEFAULTS: Framework = Framework {
     is_job_queue: false,
 };
 
-pub(super) const FRAMEWORKS: [Framework; 6] = [
+pub(super) const FRAMEWORKS: [Framework; 7] = [
     Framework {
         name: "Spring Modulith",
         table: Some("eventpublication"),
@@ -73,6 +73,15 @@ pub(super) const FRAMEWORKS: [Framework; 6] = [
         caveat: "CAP publishes the messages too, unless its transport is replaced. Delayed messages \
                  are sent immediately. Do not poll this table: rows can change or disappear before \
                  they are read.",
+        ..DEFAULTS
+    },
+    Framework {
+        name: "KafkaFlow",
+        identifying_columns: &["dateaddedutc", "topicname", "messageheaders"],
+        roles: &[(Role::Id, "sequenceid"), (Role::Payload, "messagebody")],
+        route: &[("headers_from", "message_headers|from_base64")],
+        caveat: "Remove KafkaFlow's outbox dispatcher, or it publishes the messages too. If your \
+                 producers choose partitions, add `partition: partition` to the route.",
         ..DEFAULTS
     },
     Framework {

@@ -14,11 +14,15 @@ use crate::postgres::setup::discovery::FoundOutbox;
 /// likeliest first.
 const TOPIC_COLUMN_NAMES: &str = "topic topicname kafkatopic destination";
 
+/// The words that may precede a usual column name without changing its meaning, as in `record_key`.
+/// Other words do change it, as in `idempotency_key` and `content_type`.
+const NEUTRAL_PREFIXES: [&str; 6] = ["event", "message", "msg", "record", "outbox", "kafka"];
+
 #[derive(Debug)]
 pub struct Guess {
     /// The application framework that created the table, if it is recognized.
     pub framework: Option<&'static Framework>,
-    /// The column name for each role that has one. The ID and the payload are always present.
+    /// The column name for each role that has one.
     pub roles: Vec<(Role, String)>,
     /// A template for the topic or exchange.
     pub topic: String,
@@ -29,9 +33,8 @@ pub struct Guess {
 }
 
 impl Guess {
-    /// Guesses the mapping of `table`. Returns `None` if no column looks like an ID, or none like a
-    /// payload.
-    pub fn of(table: &FoundOutbox) -> Option<Self> {
+    /// Guesses as much of the mapping of `table` as its names and its primary key reveal.
+    pub fn of(table: &FoundOutbox) -> Self {
         let framework = FRAMEWORKS.iter().find(|it| is_table_of(it, table));
         // A role gets the framework's column if there is one. Otherwise, a name from
         // `Role::default_columns` is preferred to one from `usual_column_names`.
@@ -39,17 +42,20 @@ impl Guess {
             let framework_roles = framework.map_or_default(|framework| framework.roles);
             let found = match framework_roles.iter().find(|(known_role, _)| *known_role == role) {
                 Some((_, name)) => find_column(table, name),
-                None => default_column(table, role)
-                    .or_else(|| find_column(table, usual_column_names(role))),
+                None => default_column(table, role).or_else(|| usual_column(table, role)),
             };
             Some((role, found?.to_owned()))
         };
-        let roles: Vec<_> = Role::ALL.into_iter().filter_map(column).collect();
-        let has_role = |role: Role| roles.iter().any(|(mapped, _)| *mapped == role);
-        if !has_role(Role::Id) || !has_role(Role::Payload) {
-            return None;
+        let mut roles: Vec<_> = Role::ALL.into_iter().filter_map(column).collect();
+
+        // The primary key serves as the ID, unless its name has given it another role.
+        if let Some(primary_key) = &table.primary_key
+            && roles.iter().all(|(role, column)| *role != Role::Id && column != primary_key)
+        {
+            roles.insert(0, (Role::Id, primary_key.clone()));
         }
 
+        let has_role = |role: Role| roles.iter().any(|(mapped, _)| *mapped == role);
         let topic =
             match (framework.and_then(|it| it.topic), find_column(table, TOPIC_COLUMN_NAMES)) {
                 (Some(topic), _) => topic.to_owned(),
@@ -63,7 +69,12 @@ impl Guess {
                     )
                 }
             };
-        Some(Self { framework, roles, topic, key: framework.and_then(|it| it.key) })
+        Self { framework, roles, topic, key: framework.and_then(|it| it.key) }
+    }
+
+    /// Returns the roles that every outbox needs, and for which no column was found.
+    pub fn missing_roles(&self) -> Vec<Role> {
+        [Role::Id, Role::Payload].into_iter().filter(|role| self.column(*role).is_none()).collect()
     }
 
     pub fn column(&self, role: Role) -> Option<&str> {
@@ -123,13 +134,14 @@ pub(super) fn candidate_columns() -> Vec<&'static str> {
     of_frameworks.chain(["aggregateid"]).collect()
 }
 
-/// Whether a mapping can be guessed, and the table's name, its columns or a framework identify it
-/// as an outbox.
+/// Whether a whole mapping can be guessed, and the table's name, its columns or a framework
+/// identify it as an outbox.
 fn is_mappable(table: &FoundOutbox) -> bool {
     let has_role = |role: &Role| find_column(table, &normalize(role.name())).is_some();
     let is_outbox = is_named_outbox(table) || super::STANDARD_ROLES.iter().all(has_role);
-    Guess::of(table)
-        .is_some_and(|guess| is_outbox || guess.framework.is_some_and(|it| !it.is_job_queue))
+    let guess = Guess::of(table);
+    let is_framework_outbox = guess.framework.is_some_and(|it| !it.is_job_queue);
+    guess.missing_roles().is_empty() && (is_outbox || is_framework_outbox)
 }
 
 fn is_named_outbox(table: &FoundOutbox) -> bool {
@@ -145,6 +157,22 @@ fn is_table_of(framework: &Framework, table: &FoundOutbox) -> bool {
         && columns.all(|name| find_column(table, name).is_some())
 }
 
+/// Returns the column that has a usual name for `role`, or else such a name after one of the
+/// [`NEUTRAL_PREFIXES`].
+fn usual_column(table: &FoundOutbox, role: Role) -> Option<&str> {
+    let names = usual_column_names(role);
+    // `record_id` may well identify the aggregate. As an event's ID, it would make consumers
+    // discard all later events of that aggregate as duplicates.
+    if role == Role::Id {
+        return find_column(table, names);
+    }
+
+    let find_with_prefix = |name: &str| {
+        NEUTRAL_PREFIXES.iter().find_map(|prefix| find_column(table, &format!("{prefix}{name}")))
+    };
+    find_column(table, names).or_else(|| names.split(' ').find_map(find_with_prefix))
+}
+
 /// Returns the usual names of the column for `role`: normalized, separated by spaces, and the
 /// likeliest first.
 const fn usual_column_names(role: Role) -> &'static str {
@@ -154,7 +182,7 @@ const fn usual_column_names(role: Role) -> &'static str {
         Role::AggregateId => "aggregateid messagekey partitionkey eventkey key entityid",
         Role::EventType => "eventtype type eventname messagetype",
         Role::Payload => {
-            "payload body content data eventdata eventpayload payloadjson message value"
+            "payload body content data eventdata eventpayload payloadjson message value json"
         }
     }
 }
@@ -187,6 +215,7 @@ mod tests {
         FoundOutbox {
             name,
             oid_columns: Vec::new(),
+            primary_key: None,
             columns: columns.split(' ').map(str::to_owned).collect(),
         }
     }
@@ -225,14 +254,45 @@ mod tests {
     fn a_column_with_a_default_name_keeps_its_role() {
         // Each role has two candidates, of which `id`, `type` and `payload` are exact default
         // names.
-        let guess = Guess::of(&table("outbox", "Id id EventType type body payload")).unwrap();
+        let guess = Guess::of(&table("outbox", "Id id EventType type body payload"));
         let columns: Vec<_> = guess.roles.iter().map(|(_, column)| column).collect();
         assert_eq!(columns, ["id", "type", "payload"]);
     }
 
+    /// Returns the guessed columns of a table with this primary key, in the order of their roles.
+    fn guessed_columns(primary_key: &str, columns: &str) -> Vec<String> {
+        let primary_key = Some(primary_key.to_owned());
+        let guess = Guess::of(&FoundOutbox { primary_key, ..table("outbox", columns) });
+        guess.roles.into_iter().map(|(_, column)| column).collect()
+    }
+
+    #[test]
+    fn a_usual_name_may_have_a_neutral_prefix_but_no_other() {
+        let namastack = guessed_columns("id", "id status record_key record_type payload context");
+        assert_eq!(namastack, ["id", "record_key", "record_type", "payload"]);
+        assert_eq!(guessed_columns("id", "id topic event_json"), ["id", "event_json"]);
+        assert_eq!(guessed_columns("id", "id idempotency_key content_type headers_json"), ["id"]);
+    }
+
+    #[test]
+    fn the_primary_key_is_the_id_unless_a_name_says_otherwise() {
+        assert_eq!(guessed_columns("no", "no record_id body"), ["no", "body"]);
+        assert_eq!(guessed_columns("no", "no event_id body"), ["event_id", "body"]);
+        // `key` is listed once, as the aggregate ID.
+        assert_eq!(guessed_columns("key", "key body"), ["key", "body"]);
+    }
+
+    #[test]
+    fn a_partial_guess_has_what_was_found_and_names_what_is_missing() {
+        let guess = Guess::of(&table("outbox", "topic key stuff"));
+        assert_eq!(guess.column(Role::AggregateId), Some("key"));
+        assert_eq!(guess.topic, "${topic}");
+        assert_eq!(guess.missing_roles(), [Role::Id, Role::Payload]);
+    }
+
     #[test]
     fn the_topic_is_a_column_or_derived_from_the_table() {
-        let topic = |name, columns| Guess::of(&table(name, columns)).unwrap().topic;
+        let topic = |name, columns| Guess::of(&table(name, columns)).topic;
         assert_eq!(topic("outbox", "id Topic_Name aggregate_type body"), "${Topic_Name}");
         assert_eq!(topic("outbox", "id AggregateType body"), "outbox.event.${aggregate_type}");
         // Each character of the table's name that is not a letter or a digit becomes an underscore.

@@ -31,9 +31,9 @@ const NEXT_STEPS_COMMENT: &str = "
 
 ";
 
-const MISSING_TABLE_COMMENT: &str = "\
-No outbox table was found. `pgoutbox init --create-table` creates this one. To use your own table, map its columns:
-- {table: public.events, columns: {id: event_id, payload: body}}";
+pub(super) const MISSING_TABLE_ADVICE: &str = "\
+No outbox table was found, so the file names `public.outbox`, which `pgoutbox init --create-table` creates. \
+To use your own table, run `init --example` again with `--table SCHEMA.TABLE`.";
 
 impl DiscoveredSetup {
     /// Returns the commented file that `init --example` prints. It uses a local Kafka if the
@@ -67,7 +67,9 @@ impl DiscoveredSetup {
 
         let RabbitMqColumns { exchange, routing_key } = &self.rabbitmq_columns;
         let mut route = match &self.layout {
-            TableLayout::Guessed(guess) => mapping::route(guess, sink),
+            TableLayout::Guessed(guess) | TableLayout::Partial(guess) => {
+                mapping::route(guess, sink)
+            }
             // A file without `sinks` and `routes` prints its events through the default route.
             _ if !has_sink => return source,
             _ => {
@@ -145,7 +147,7 @@ impl DiscoveredSetup {
             // columns to describe. Its value stays unescaped, because the user may have put a
             // variable in it.
             TableLayout::Unknown => return (Vec::new(), Node::from(&*self.table)),
-            TableLayout::Missing => MISSING_TABLE_COMMENT.to_owned(),
+            TableLayout::Missing => MISSING_TABLE_ADVICE.to_owned(),
             TableLayout::Standard { event_type: None } => format!("Columns: {columns}."),
             // This table has an unusual name for its event type column, so the entry must map it.
             TableLayout::Standard { event_type: Some(column) } => {
@@ -154,16 +156,15 @@ impl DiscoveredSetup {
                 let note = format!("Columns: {columns}. `event_type` is guessed from these names.");
                 return (vec![note], table.into());
             }
-            TableLayout::Unmapped => format!(
-                "The table has the columns {columns}. Map them to their roles, for example:\n\
-                 - {{table: {name}, columns: {{aggregate_id: key, payload: body}}}}"
-            ),
-            TableLayout::Guessed(guess) => {
+            TableLayout::Guessed(guess) | TableLayout::Partial(guess) => {
                 let mut notes = vec![
                     format!("The table has the columns {columns}."),
                     "The mapping and the route are guessed from these names. Review them; see docs/frameworks.md.".to_owned(),
                     mapping::caveat(guess).to_owned(),
                 ];
+                if !guess.missing_roles().is_empty() {
+                    notes.push(mapping::completion_advice(guess));
+                }
                 if self.may_set_status_column() {
                     notes.push(format!("Polling may use `{PROCESSED_AT}` as the status column and update it. See docs/polling.md."));
                 }
@@ -219,7 +220,12 @@ impl DiscoveredSetup {
 
     /// The command that writes these options to a configuration file.
     pub(in crate::cli) fn example_command(&self) -> String {
-        self.command(&["init", "--example"], &[]) + " > pgoutbox.yaml"
+        self.example_command_with(&[])
+    }
+
+    /// Returns [`Self::example_command`] with `extra_arguments`.
+    pub(super) fn example_command_with(&self, extra_arguments: &[&str]) -> String {
+        self.command(&["init", "--example"], extra_arguments) + " > pgoutbox.yaml"
     }
 
     /// Returns a shell command that runs `subcommand` with the user's options and

@@ -20,7 +20,9 @@ pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
     for (role, column) in &guess.roles {
         columns.set(role.name(), escape_references(column));
     }
-    table.set("columns", columns);
+    if !columns.is_empty() {
+        table.set("columns", columns);
+    }
     // Some frameworks have no aggregate ID column, and keep the ordering key inside a JSON column.
     // `guess.key` is then the key's path within that column, starting with the column's name.
     if let Some(key) = guess.key {
@@ -79,6 +81,19 @@ pub(super) fn summary(guess: &Guess) -> String {
     parts.push(format!("destination = {}", guess.topic));
     parts.push(message_key(guess).map_or("no key".to_owned(), |key| format!("key = {key}")));
     parts.join(", ")
+}
+
+/// Tells the user how to complete a partial guess.
+pub(super) fn completion_advice(guess: &Guess) -> String {
+    let missing_roles = guess.missing_roles();
+    let names: Vec<&str> = missing_roles.into_iter().map(Role::name).collect();
+    let entries: Vec<String> = names.iter().map(|name| format!("`{name}: COLUMN`")).collect();
+    format!(
+        "No column looks like the {}. Add {} to the table's `columns`, or choose another table \
+         with `--table SCHEMA.TABLE`.",
+        names.join(" or the "),
+        entries.join(" and ")
+    )
 }
 
 /// Returns the warning that the application or its framework may also be sending the table's rows.

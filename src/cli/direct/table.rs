@@ -34,8 +34,8 @@ pub(super) enum TableLayout {
     },
     /// The roles were guessed from the columns' names.
     Guessed(Guess),
-    /// No guess is possible, because no column looks like an ID, or none like a payload.
-    Unmapped,
+    /// The guess is partial, because no column looks like an ID, or none like a payload.
+    Partial(Guess),
 }
 
 impl DiscoveredSetup {
@@ -75,9 +75,10 @@ impl DiscoveredSetup {
                     several.iter().map(|it| format!("`{}`", it.name)).collect();
                 let message = format!("found several possible outbox tables: {}", names.join(", "));
                 let table = several.first().map_or_default(|it| it.name.for_config());
-                // `run_command` only formats a `pgoutbox run` command line, with the user's options
-                // and these arguments.
-                let fix = self.run_command(&["--table", &table]);
+                let fix = match self.purpose {
+                    Purpose::Trial => self.run_command(&["--table", &table]),
+                    Purpose::ExampleFile => self.example_command_with(&["--table", &table]),
+                };
                 return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
             }
         };
@@ -108,7 +109,7 @@ impl DiscoveredSetup {
             self.rabbitmq_columns = RabbitMqColumns::of(table);
         }
         let mut guess = Guess::of(table);
-        if let (Some(guess), Some(exchange)) = (&mut guess, &self.rabbitmq_columns.exchange) {
+        if let Some(exchange) = &self.rabbitmq_columns.exchange {
             guess.topic.clone_from(exchange);
         }
 
@@ -124,30 +125,23 @@ impl DiscoveredSetup {
             self.options.table.is_some() && has_default_columns(table, &needed);
 
         let is_standard = is_named_and_sufficient || has_default_columns(table, &STANDARD_ROLES);
-        self.layout = match guess {
-            guess if is_standard => {
-                // The event type is not a standard role, so its column may still have to be
-                // guessed.
-                let event_type = match guess {
-                    Some(guess) if !has_default_columns(table, &[Role::EventType]) => {
-                        guess.column(Role::EventType).map(str::to_owned)
-                    }
-                    _ => None,
-                };
-                if let Some(column) = &event_type {
-                    print_step("guessed", &format!("table {}: event_type = {column}", table.name));
-                }
-                TableLayout::Standard { event_type }
+        if is_standard {
+            // The event type is not a standard role, so its column may still have to be guessed.
+            let has_default_type = has_default_columns(table, &[Role::EventType]);
+            let event_type = guess.column(Role::EventType).filter(|_| !has_default_type);
+            if let Some(column) = event_type {
+                print_step("guessed", &format!("table {}: event_type = {column}", table.name));
             }
-            Some(guess) => {
-                print_step(
-                    "guessed",
-                    &format!("table {}: {}", table.name, mapping::summary(&guess)),
-                );
-                print_step("note", mapping::caveat(&guess));
-                TableLayout::Guessed(guess)
-            }
-            None => TableLayout::Unmapped,
+            self.layout = TableLayout::Standard { event_type: event_type.map(str::to_owned) };
+            return;
+        }
+
+        print_step("guessed", &format!("table {}: {}", table.name, mapping::summary(&guess)));
+        print_step("note", mapping::caveat(&guess));
+        self.layout = if guess.missing_roles().is_empty() {
+            TableLayout::Guessed(guess)
+        } else {
+            TableLayout::Partial(guess)
         };
     }
 
@@ -168,7 +162,7 @@ impl DiscoveredSetup {
         };
 
         match &self.layout {
-            TableLayout::Unmapped => {
+            TableLayout::Partial(_) => {
                 Err(nonstandard().fix(format!("map the columns in a configuration file: `{example_command}`")))
             }
             TableLayout::Guessed(_) if self.may_set_status_column() && may_update_rows => Err(Failure::fixable(format!(

@@ -17,7 +17,11 @@ SELECT current_setting('server_version'), current_setting('wal_level'),
 /// Returns a [`FoundOutbox`] for each table that meets `$condition`. The default table,
 /// `public.outbox`, comes first.
 const TABLES_SQL: &str = "\
-SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns, columns.oid_columns
+SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns, columns.oid_columns,
+       (SELECT attname::text
+        FROM pg_constraint
+        JOIN pg_attribute ON attrelid = conrelid AND conkey = ARRAY[attnum]
+        WHERE conrelid = class.oid AND contype = 'p') AS primary_key
 FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 CROSS JOIN LATERAL (
@@ -70,6 +74,8 @@ pub struct FoundOutbox {
     pub columns: Vec<String>,
     /// The columns of type `oid`, which may refer to large objects.
     pub oid_columns: Vec<String>,
+    /// The column of the primary key, or `None` unless that has exactly one.
+    pub primary_key: Option<String>,
 }
 
 impl FoundOutbox {

@@ -13,6 +13,7 @@ on_postgres!(
     a_terminal_gets_a_prompt_to_create_the_table_and_human_readable_events,
     an_example_file_passes_check_once_the_broker_address_is_filled_in,
     an_outbox_with_unrecognized_columns_is_reported_with_its_column_names,
+    an_example_file_names_the_table_option_and_has_a_partial_guess,
     a_guessed_mapping_is_shown_and_runs_only_with_consent,
     a_guessed_table_is_not_polled_through_its_status_column,
     an_example_file_for_rabbitmq_uses_the_exchange_and_routing_key_of_each_row,
@@ -133,6 +134,27 @@ async fn an_outbox_with_unrecognized_columns_is_reported_with_its_column_names(s
     assert!(command.wait_exit().await.success());
     let text = command.whole_log();
     assert!(text.contains("# The table has the columns id, topic, body."), "{text}");
+}
+
+async fn an_example_file_names_the_table_option_and_has_a_partial_guess(server: Server) {
+    let database = Database::create(server, "direct").await;
+    let table = "CREATE TABLE journal (line_no bigint PRIMARY KEY, record_key text, stuff text)";
+    database.sql().run(table).await;
+    let example = async |options: &str| {
+        let url = database.admin_url();
+        let mut command =
+            Relay::start_in_shell(&format!("pgoutbox init --example --url '{url}' {options}"));
+        assert!(command.wait_exit().await.success(), "{}", command.whole_log());
+        command.whole_log()
+    };
+
+    let output = example("").await;
+    assert!(output.contains("again with `--table SCHEMA.TABLE`"), "{output}");
+
+    let output = example("--table journal").await;
+    for expected in ["id: line_no", "aggregate_id: record_key", "Add `payload: COLUMN`"] {
+        assert!(output.contains(expected), "{output}");
+    }
 }
 
 /// Creates a table with nonstandard column names, whose roles the relay must guess.

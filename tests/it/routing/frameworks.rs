@@ -41,6 +41,7 @@ frameworks!(
     spring_modulith_is_relayed: SPRING_MODULITH,
     mass_transit_is_relayed: MASS_TRANSIT,
     cap_is_relayed: CAP,
+    kafka_flow_is_relayed: KAFKA_FLOW,
     eventuate_tram_is_relayed: EVENTUATE_TRAM,
     watermill_is_relayed: WATERMILL,
     symfony_messenger_is_relayed: SYMFONY_MESSENGER

@@ -148,6 +148,23 @@ pub(super) const EVENTUATE_TRAM: Case = Case {
     guessed_key: Some("17"),
 };
 
+/// The header's value is `eu` in Base64.
+pub(super) const KAFKA_FLOW: Case = Case {
+    section: "KafkaFlow",
+    tables: "CREATE SCHEMA outbox;
+        CREATE TABLE outbox.outbox (sequence_id serial PRIMARY KEY, topic_name varchar(255) NOT NULL,
+        partition int, message_key bytea, message_headers text, message_body bytea,
+        date_added_utc timestamp NOT NULL DEFAULT (now() AT TIME ZONE 'utc'))",
+    rows: r#"INSERT INTO outbox.outbox (topic_name, message_key, message_headers, message_body)
+        VALUES ('orders', 'o-17', '{"tenant":"ZXU="}', '{"cents":42}');
+        DELETE FROM outbox.outbox"#,
+    expected_topic: "orders",
+    expected_key: "o-17",
+    expected_value: r#"{"cents":42}"#,
+    expected_headers: &[("id", "1"), ("tenant", "eu")],
+    guessed_key: Some("o-17"),
+};
+
 pub(super) const WATERMILL: Case = Case {
     section: "Watermill",
     tables: r#"CREATE TABLE watermill_orders ("offset" bigserial, uuid varchar(36) NOT NULL,
