@@ -35,6 +35,14 @@ pub(super) fn url(connector: &DebeziumConnector) -> ImportedValue {
             ));
             return format!("${{env:{variable}}}");
         }
+        // Debezium accepts only an integer, and so not `5432.0`.
+        let is_literal = !setting.value.contains(['$', '{']);
+        if variable == "PGPORT" && is_literal && setting.value.parse::<u16>().is_err() {
+            connector.record_assumption(format!(
+                "`{option}` is not a port number. The URL has a variable instead."
+            ));
+            return format!("${{env:{variable}}}");
+        }
         // IPv6 addresses and lists of hosts must keep their punctuation.
         let unescaped_chars = if variable == "PGHOST" { ":[]," } else { "" };
         let mut value = translate_for_url(&setting.value, variable, unescaped_chars);

@@ -234,9 +234,14 @@ fn several_routers_error(transforms: Option<&Setting>) -> ConfigError {
 
 fn no_router_error(connector: &DebeziumConnector) -> ConfigError {
     let transforms = connector.get("transforms");
-    let options = connector.read_with_prefix("transforms.").into_iter();
-    let classes = options.filter(|(name, _)| name.ends_with(".type")).map(|(_, class)| class);
+    let options = connector.read_with_prefix("transforms.");
+    let class_options = options.iter().filter(|(name, _)| name.ends_with(".type"));
+    let classes = class_options.map(|(_, class)| *class);
     if let Some(error) = transforms.into_iter().chain(classes).find_map(quotes_error) {
+        return error;
+    }
+
+    if let Some(error) = transforms.and_then(|transforms| alias_case_error(transforms, &options)) {
         return error;
     }
 
@@ -249,6 +254,19 @@ fn no_router_error(connector: &DebeziumConnector) -> ConfigError {
         Some(transforms) => transforms.invalid(&why),
         None => ConfigError::invalid(Location::new(1, 1), format!("`transforms` {why}")),
     }
+}
+
+/// Returns an error if `transforms` spells the EventRouter's alias in another case than its options
+/// do. Kafka Connect rejects such a connector. The names in `options` lack the prefix
+/// `transforms.`.
+fn alias_case_error(transforms: &Setting, options: &[(&str, &Setting)]) -> Option<ConfigError> {
+    let (option, _) = options.iter().find(|(_, setting)| setting.value == EVENT_ROUTER_CLASS)?;
+    let alias = option.strip_suffix(".type")?;
+    let listed = transforms.items().find(|name| name.eq_ignore_ascii_case(alias))?;
+    Some(transforms.invalid(&format!(
+        "lists `{listed}`, but the EventRouter's options begin with `transforms.{alias}.`, and \
+         Kafka Connect tells these apart: write `{alias}` in the list"
+    )))
 }
 
 /// Returns an error if the value is enclosed in quotes, which a properties file does not remove.

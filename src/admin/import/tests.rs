@@ -252,6 +252,19 @@ fn an_invalid_connector_gets_one_error_with_its_location() {
 }
 
 #[test]
+fn an_alias_in_another_case_is_named_as_the_cause() {
+    let error = import_minimal_connector(&[("transforms", "Outbox")]).unwrap_err();
+    assert!(error.contains("lists `Outbox`") && error.contains("write `outbox`"), "{error}");
+}
+
+#[test]
+fn a_port_that_is_not_an_integer_becomes_a_variable() {
+    let options = [("database.hostname", "db"), ("database.port", "5432.0")];
+    let yaml = import_minimal_connector(&options).unwrap();
+    assert!(yaml.contains("@db:${env:PGPORT}/"), "{yaml}");
+}
+
+#[test]
 fn oauth_and_aws_iam_logins_are_imported() {
     let jaas = r#"x.OAuthBearerLoginModule required clientId="relay" clientSecret="hush" scope="kafka"
         extension_logicalCluster="lkc-1" extension_identityPoolId="pool-1";"#;
