@@ -402,7 +402,7 @@ tests:
               state: halted
             exp_annotations:
               summary: "orders is halted"
-              description: "Operator action is required. Nothing past the error is confirmed, so WAL accumulates."
+              description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
               runbook_url: docs/runbooks/halted.md
       - eval_time: 12m
         alertname: PgoutboxHalted
@@ -1223,7 +1223,7 @@ tests:
       - series: 'pgoutbox_sink_paused{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
         values: "0x40"
       - series: 'pgoutbox_sink_connected{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
-        values: "1x8 0x31"
+        values: "1x8 0x11 1x19"
       - series: 'pgoutbox_sink_connected{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
         values: "1x20 0x19"
       - series: 'pgoutbox_sink_blocked{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
@@ -1235,7 +1235,7 @@ tests:
       - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
         values: "0x40"
       - series: 'pgoutbox_window_full{job="pgoutbox", instance="a:7432", relay="orders"}'
-        values: "0x20 1x19"
+        values: "0x37 1x2"
       - series: 'pgoutbox_parked_events{job="pgoutbox", instance="a:7432", relay="orders"}'
         values: "90x20 92x19"
       - series: 'pgoutbox_paused_events{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
@@ -1282,7 +1282,7 @@ tests:
               summary: "orders has delivered nothing for five minutes, and 2 events are waiting"
               description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
               runbook_url: docs/runbooks/nothing-delivered.md
-      - eval_time: 9m
+      - eval_time: 10m
         alertname: PgoutboxWindowFull
         exp_alerts:
           - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432"}
@@ -1361,7 +1361,7 @@ tests:
           - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432", state: halted}
             exp_annotations:
               summary: "orders is halted"
-              description: "Operator action is required. Nothing past the error is confirmed, so WAL accumulates."
+              description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
               runbook_url: docs/runbooks/halted.md
       - eval_time: 6m30s
         alertname: PgoutboxPositionStuck
@@ -1704,3 +1704,155 @@ tests:
               summary: "No instance of relay orders is active"
               description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
               runbook_url: docs/runbooks/no-relay-active.md
+  - name: a replaced table pages once, and a gap that outlasts the repair pages then
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_publication_gap{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 1x39 0x20"
+      - series: 'pgoutbox_state{job="pgoutbox", instance="a:7432", relay="orders", state="halted"}'
+        values: "0 1x39 0x20"
+      - series: 'pgoutbox_manual_table_gaps{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 0 1x59"
+      - series: 'pgoutbox_window_full{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 1x39 0x20"
+      - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "5x40 0x20"
+      - series: 'pgoutbox_events_delivered_total{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "7x60"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: PgoutboxPublicationGap
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders}
+            exp_annotations:
+              summary: "orders: the publication is incomplete"
+              description: "Events written now may never be readable from the WAL. Nothing is confirmed until the publication is repaired."
+              runbook_url: docs/runbooks/publication-gap.md
+      - {eval_time: 15s, alertname: PgoutboxHalted, exp_alerts: []}
+      - {eval_time: 15s, alertname: PgoutboxWindowFull, exp_alerts: []}
+      - {eval_time: 9m, alertname: PgoutboxHalted, exp_alerts: []}
+      - {eval_time: 9m, alertname: PgoutboxTableGap, exp_alerts: []}
+      - {eval_time: 9m, alertname: PgoutboxWindowFull, exp_alerts: []}
+      - {eval_time: 9m, alertname: PgoutboxNothingDelivered, exp_alerts: []}
+      - eval_time: 12m
+        alertname: PgoutboxTableGap
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders}
+            exp_annotations:
+              summary: "orders: table gaps that need an operator: 1"
+              description: "Rows of these tables wait for an operator, or may have been missed. `pgoutbox status` names the tables, the row counts and the commands to run."
+              runbook_url: docs/runbooks/table-gap.md
+  - name: a lost slot pages once, also while the monitor lags behind the recovery
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_state{job="pgoutbox", instance="a:7432", relay="orders", state="halted"}'
+        values: "0 1x39 0x20"
+      - series: 'pgoutbox_slot_wal_status{job="pgoutbox", instance="a:7432", relay="orders", status="lost"}'
+        values: "0 1x40 0x19"
+      - series: 'pgoutbox_active{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1 0x39 1x20"
+      - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "5x60"
+      - series: 'pgoutbox_events_delivered_total{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "7x60"
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: PgoutboxHalted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders, state: halted}
+            exp_annotations:
+              summary: "orders is halted"
+              description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
+              runbook_url: docs/runbooks/halted.md
+      - {eval_time: 15s, alertname: PgoutboxWalStatusExtended, exp_alerts: []}
+      - {eval_time: 15s, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
+      - {eval_time: 9m, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
+      - {eval_time: 9m, alertname: PgoutboxNoRelayActive, exp_alerts: []}
+      - {eval_time: 9m, alertname: PgoutboxNothingDelivered, exp_alerts: []}
+      - {eval_time: 10m15s, alertname: PgoutboxHalted, exp_alerts: []}
+      - {eval_time: 10m15s, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
+  - name: a slot that can still be saved pages during a halt
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_state{job="pgoutbox", instance="a:7432", relay="orders", state="halted"}'
+        values: "1x20"
+      - series: 'pgoutbox_slot_wal_status{job="pgoutbox", instance="a:7432", relay="orders", status="unreserved"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PgoutboxHalted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders, state: halted}
+            exp_annotations:
+              summary: "orders is halted"
+              description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
+              runbook_url: docs/runbooks/halted.md
+      - eval_time: 1m
+        alertname: PgoutboxWalStatusUnreserved
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders, status: unreserved}
+            exp_annotations:
+              summary: "orders: the slot's wal_status is unreserved"
+              description: "An unreserved slot is invalidated at the next checkpoint unless the relay catches up. A lost slot requires pgoutbox recover."
+              runbook_url: docs/runbooks/wal-status.md
+  - name: a cause that is still pending silences nothing
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_sink_connected{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "0x20"
+      - series: 'pgoutbox_window_full{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1x20"
+    alert_rule_test:
+      - {eval_time: 15s, alertname: PgoutboxBrokerUnreachable, exp_alerts: []}
+      - eval_time: 15s
+        alertname: PgoutboxWindowFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders}
+            exp_annotations:
+              summary: "orders: the window is full of undeliverable events"
+              description: "Reading has stopped until the oldest event is settled or parked. Run pgoutbox status to identify it."
+              runbook_url: docs/runbooks/window-full.md
+  - name: an unreachable broker silences other alerts only while no sink is connected
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_sink_connected{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "0x60"
+      - series: 'pgoutbox_sink_connected{job="pgoutbox", instance="a:7432", relay="orders", sink="tasks"}'
+        values: "0x20 1x39"
+      - series: 'pgoutbox_active{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0x60"
+    alert_rule_test:
+      - {eval_time: 4m, alertname: PgoutboxNoRelayActive, exp_alerts: []}
+      - eval_time: 10m
+        alertname: PgoutboxBrokerUnreachable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders, sink: events}
+            exp_annotations:
+              summary: "orders cannot reach the broker of sink events"
+              description: "Delivery to this sink has stopped. Its events are parked if another sink is connected; otherwise they wait and WAL accumulates."
+              runbook_url: docs/runbooks/broker-unreachable.md
+      - eval_time: 10m
+        alertname: PgoutboxNoRelayActive
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, relay: orders}
+            exp_annotations:
+              summary: "No instance of relay orders is active"
+              description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
+              runbook_url: docs/runbooks/no-relay-active.md
+  - name: the cause in another relay silences nothing
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_publication_gap{job="pgoutbox", instance="a:7432", relay="payments"}'
+        values: "1x4 0x4"
+      - series: 'pgoutbox_state{job="pgoutbox", instance="a:7432", relay="orders", state="halted"}'
+        values: "1x8"
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: PgoutboxHalted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders, state: halted}
+            exp_annotations:
+              summary: "orders is halted"
+              description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
+              runbook_url: docs/runbooks/halted.md
+      - {eval_time: 2m, alertname: PgoutboxPublicationGap, exp_alerts: []}

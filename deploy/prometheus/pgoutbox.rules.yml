@@ -12,6 +12,178 @@
 #
 # Tests: promtool test rules pgoutbox.rules.test.yml
 groups:
+  # One incident pages once: a rule of this group is silent while the critical alert for its cause is firing, and for one more minute.
+  # A cause that is removed or still pending silences nothing. Keep the order, so that each rule sees the alerts of those above it.
+  - name: pgoutbox-stoppage
+    rules:
+      - alert: PgoutboxPublicationGap
+        expr: pgoutbox_publication_gap == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: the publication is incomplete"
+          description: "Events written now may never be readable from the WAL. Nothing is confirmed until the publication is repaired."
+          runbook_url: docs/runbooks/publication-gap.md
+      - alert: PgoutboxSynchronousWalsender
+        expr: pgoutbox_walsender_synchronous == 1
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: the relay counts as a synchronous standby"
+          description: "synchronous_standby_names matches the relay, so it disconnects and delivers nothing until the setting changes."
+          runbook_url: docs/runbooks/synchronous-walsender.md
+      - alert: PgoutboxBrokerUnreachable
+        expr: |
+          pgoutbox_sink_connected == 0
+          unless
+          pgoutbox_sink_paused == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }} cannot reach the broker of sink {{ $labels.sink }}"
+          description: "Delivery to this sink has stopped. Its events are parked if another sink is connected; otherwise they wait and WAL accumulates."
+          runbook_url: docs/runbooks/broker-unreachable.md
+      - alert: PgoutboxHalted
+        expr: |
+          pgoutbox_state{state="halted"} == 1
+          unless on (namespace, job, instance, relay, shard)
+          max_over_time(ALERTS{alertname=~"Pgoutbox(PublicationGap|SynchronousWalsender)", alertstate="firing", severity="critical"}[1m])
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }} is halted"
+          description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
+          runbook_url: docs/runbooks/halted.md
+      - alert: PgoutboxTableGap
+        expr: |
+          pgoutbox_manual_table_gaps > 0
+          unless on (namespace, job, instance, relay, shard)
+          max_over_time(ALERTS{alertname="PgoutboxPublicationGap", alertstate="firing", severity="critical"}[1m])
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: table gaps that need an operator: {{ $value }}"
+          description: "Rows of these tables wait for an operator, or may have been missed. `pgoutbox status` names the tables, the row counts and the commands to run."
+          runbook_url: docs/runbooks/table-gap.md
+      - alert: PgoutboxWalStatusExtended
+        expr: |
+          pgoutbox_slot_wal_status{status=~"extended|unreserved|lost"} == 1
+          unless
+          (
+            pgoutbox_slot_wal_status{status="lost"}
+            and on (namespace, job, instance, relay, shard)
+            max_over_time(ALERTS{alertname="PgoutboxHalted", alertstate="firing", severity="critical"}[1m])
+          )
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: the slot's wal_status is {{ $labels.status }}"
+          description: "The slot needs more WAL than max_wal_size. PostgreSQL retains it up to max_slot_wal_keep_size."
+          runbook_url: docs/runbooks/wal-status.md
+      - alert: PgoutboxWalStatusUnreserved
+        expr: |
+          pgoutbox_slot_wal_status{status=~"unreserved|lost"} == 1
+          unless
+          (
+            pgoutbox_slot_wal_status{status="lost"}
+            and on (namespace, job, instance, relay, shard)
+            max_over_time(ALERTS{alertname="PgoutboxHalted", alertstate="firing", severity="critical"}[1m])
+          )
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: the slot's wal_status is {{ $labels.status }}"
+          description: "An unreserved slot is invalidated at the next checkpoint unless the relay catches up. A lost slot requires pgoutbox recover."
+          runbook_url: docs/runbooks/wal-status.md
+      # The first ALERTS term keeps the alert firing until the relay returns. Its `unless` matches only an alert without a namespace, which
+      # would otherwise fire forever if the relay returned with one. The next `unless` ends the alert for a relay of a directory
+      # once its supervisor no longer lists it, or has stopped it for `pgoutbox drop`.
+      - alert: PgoutboxNoRelayActive
+        expr: |
+          (
+            max by (namespace, job, relay) (pgoutbox_active)
+            or
+            0 * max by (namespace, job, relay) (last_over_time(pgoutbox_active[6h]))
+            or
+            0 * max by (namespace, job, relay) (ALERTS{alertname="PgoutboxNoRelayActive", alertstate="firing"})
+            unless
+            max by (job, relay) (pgoutbox_active)
+          ) == 0
+          unless on (namespace, job, relay)
+          (
+            last_over_time(pgoutbox_fleet_relay_state[6h])
+            and on (namespace, job)
+            pgoutbox_fleet_directory_problem
+            unless on (namespace, job, relay)
+            pgoutbox_fleet_relay_state{state!="stopped"}
+          )
+          unless on (namespace, job, relay)
+          max_over_time(ALERTS{alertname=~"Pgoutbox(SynchronousWalsender|Halted)", alertstate="firing", severity="critical"}[1m])
+          unless on (namespace, job, relay)
+          (
+            max_over_time(ALERTS{alertname="PgoutboxBrokerUnreachable", alertstate="firing", severity="critical"}[1m])
+            unless on (namespace, job, relay)
+            pgoutbox_sink_connected == 1
+          )
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No instance of relay {{ $labels.relay }} is active"
+          description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
+          runbook_url: docs/runbooks/no-relay-active.md
+      - alert: PgoutboxWindowFull
+        expr: |
+          pgoutbox_window_full == 1
+          unless
+          min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
+          unless on (namespace, job, instance, relay, shard)
+          max_over_time(ALERTS{alertname=~"Pgoutbox(PublicationGap|Halted)", alertstate="firing", severity="critical"}[1m])
+          unless on (namespace, job, instance, relay, shard)
+          (
+            max_over_time(ALERTS{alertname="PgoutboxBrokerUnreachable", alertstate="firing", severity="critical"}[1m])
+            unless on (namespace, job, instance, relay, shard)
+            pgoutbox_sink_connected == 1
+          )
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }}: the window is full of undeliverable events"
+          description: "Reading has stopped until the oldest event is settled or parked. Run pgoutbox status to identify it."
+          runbook_url: docs/runbooks/window-full.md
+      - alert: PgoutboxNothingDelivered
+        expr: |
+          (pgoutbox_window_events + pgoutbox_parked_events or pgoutbox_window_events)
+          - (sum without (sink) (pgoutbox_paused_events) or 0 * pgoutbox_window_events) > 0
+          and on (namespace, job, instance, relay, shard)
+          sum by (namespace, job, instance, relay, shard) (increase(pgoutbox_events_delivered_total[2m])) == 0
+          unless
+          min without (sink) (pgoutbox_sink_paused) == 1
+          unless on (namespace, job, instance, relay, shard)
+          max_over_time(ALERTS{alertname=~"Pgoutbox(PublicationGap|SynchronousWalsender|Halted|WindowFull)", alertstate="firing", severity="critical"}[1m])
+          unless on (namespace, job, instance, relay, shard)
+          (
+            max_over_time(ALERTS{alertname="PgoutboxBrokerUnreachable", alertstate="firing", severity="critical"}[1m])
+            unless on (namespace, job, instance, relay, shard)
+            pgoutbox_sink_connected == 1
+          )
+          unless on (namespace, job, relay)
+          max_over_time(ALERTS{alertname="PgoutboxNoRelayActive", alertstate="firing", severity="critical"}[1m])
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.relay }} has delivered nothing for five minutes, and {{ $value }} events are waiting"
+          description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
+          runbook_url: docs/runbooks/nothing-delivered.md
   - name: pgoutbox-delivery
     rules:
       - alert: PgoutboxBacklog
@@ -26,33 +198,6 @@ groups:
           summary: "{{ $labels.relay }} holds {{ $value }} unsettled events"
           description: "Events are written faster than the brokers acknowledge them. Check broker health and throughput."
           runbook_url: docs/runbooks/backlog.md
-      - alert: PgoutboxNothingDelivered
-        expr: |
-          (pgoutbox_window_events + pgoutbox_parked_events or pgoutbox_window_events)
-          - (sum without (sink) (pgoutbox_paused_events) or 0 * pgoutbox_window_events) > 0
-          and on (namespace, job, instance, relay, shard)
-          sum by (namespace, job, instance, relay, shard) (increase(pgoutbox_events_delivered_total[2m])) == 0
-          unless
-          min without (sink) (pgoutbox_sink_paused) == 1
-        for: 3m
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }} has delivered nothing for five minutes, and {{ $value }} events are waiting"
-          description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
-          runbook_url: docs/runbooks/nothing-delivered.md
-      - alert: PgoutboxBrokerUnreachable
-        expr: |
-          pgoutbox_sink_connected == 0
-          unless
-          pgoutbox_sink_paused == 1
-        for: 30s
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }} cannot reach the broker of sink {{ $labels.sink }}"
-          description: "Delivery to this sink has stopped. Its events are parked if another sink is connected; otherwise they wait and WAL accumulates."
-          runbook_url: docs/runbooks/broker-unreachable.md
       - alert: PgoutboxBrokerBlocked
         expr: |
           pgoutbox_sink_blocked == 1
@@ -112,18 +257,6 @@ groups:
           summary: "{{ $labels.relay }}: {{ $value }} rejected events are dead in the table"
           description: "Consumers do not get these events, and later events of their keys pass them."
           runbook_url: docs/runbooks/dead-events.md
-      - alert: PgoutboxWindowFull
-        expr: |
-          pgoutbox_window_full == 1
-          unless
-          min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
-        for: 0s
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }}: the window is full of undeliverable events"
-          description: "Reading has stopped until the oldest event is settled or parked. Run pgoutbox status to identify it."
-          runbook_url: docs/runbooks/window-full.md
       - alert: PgoutboxPartitionsChanged
         expr: pgoutbox_partitions_changed == 1
         for: 0s
@@ -151,33 +284,6 @@ groups:
           summary: "{{ $labels.relay }}: {{ $value }} outbox tables have no partition for tomorrow"
           description: "The relay failed to create partitions in advance. Tomorrow's rows will go to the default partition."
           runbook_url: docs/runbooks/partition-missing.md
-      - alert: PgoutboxHalted
-        expr: pgoutbox_state{state="halted"} == 1
-        for: 0s
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }} is halted"
-          description: "Operator action is required. Nothing past the error is confirmed, so WAL accumulates."
-          runbook_url: docs/runbooks/halted.md
-      - alert: PgoutboxPublicationGap
-        expr: pgoutbox_publication_gap == 1
-        for: 0s
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }}: the publication is incomplete"
-          description: "Events written now may never be readable from the WAL. Nothing is confirmed until the publication is repaired."
-          runbook_url: docs/runbooks/publication-gap.md
-      - alert: PgoutboxTableGap
-        expr: pgoutbox_manual_table_gaps > 0
-        for: 15s
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }}: table gaps that need an operator: {{ $value }}"
-          description: "Rows of these tables wait for an operator, or may have been missed. `pgoutbox status` names the tables, the row counts and the commands to run."
-          runbook_url: docs/runbooks/table-gap.md
       - alert: PgoutboxUnaccountedRows
         expr: pgoutbox_unaccounted_rows > 0
         for: 0s
@@ -312,24 +418,6 @@ groups:
           summary: "{{ $labels.relay }}: the WAL will fill its volume in {{ $value | humanizeDuration }}"
           description: "PostgreSQL shuts down when it cannot write WAL. Add disk space now, then find the cause."
           runbook_url: docs/runbooks/disk-exhaustion.md
-      - alert: PgoutboxWalStatusExtended
-        expr: pgoutbox_slot_wal_status{status=~"extended|unreserved|lost"} == 1
-        for: 0s
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.relay }}: the slot's wal_status is {{ $labels.status }}"
-          description: "The slot needs more WAL than max_wal_size. PostgreSQL retains it up to max_slot_wal_keep_size."
-          runbook_url: docs/runbooks/wal-status.md
-      - alert: PgoutboxWalStatusUnreserved
-        expr: pgoutbox_slot_wal_status{status=~"unreserved|lost"} == 1
-        for: 0s
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }}: the slot's wal_status is {{ $labels.status }}"
-          description: "An unreserved slot is invalidated at the next checkpoint unless the relay catches up. A lost slot requires pgoutbox recover."
-          runbook_url: docs/runbooks/wal-status.md
       - alert: PgoutboxWalUnlimited
         expr: |
           pgoutbox_slot_retained_wal_bytes > 10737418240
@@ -365,35 +453,6 @@ groups:
           summary: "{{ $labels.relay }}: the slot is inactive"
           description: "No client is reading the slot, so WAL accumulates."
           runbook_url: docs/runbooks/slot-inactive.md
-      # The ALERTS term keeps the alert firing until the relay returns. Its `unless` matches only an alert without a namespace, which
-      # would otherwise fire forever if the relay returned with one. The last `unless` ends the alert for a relay of a directory
-      # once its supervisor no longer lists it, or has stopped it for `pgoutbox drop`.
-      - alert: PgoutboxNoRelayActive
-        expr: |
-          (
-            max by (namespace, job, relay) (pgoutbox_active)
-            or
-            0 * max by (namespace, job, relay) (last_over_time(pgoutbox_active[6h]))
-            or
-            0 * max by (namespace, job, relay) (ALERTS{alertname="PgoutboxNoRelayActive", alertstate="firing"})
-            unless
-            max by (job, relay) (pgoutbox_active)
-          ) == 0
-          unless on (namespace, job, relay)
-          (
-            last_over_time(pgoutbox_fleet_relay_state[6h])
-            and on (namespace, job)
-            pgoutbox_fleet_directory_problem
-            unless on (namespace, job, relay)
-            pgoutbox_fleet_relay_state{state!="stopped"}
-          )
-        for: 2m
-        labels:
-          severity: critical
-        annotations:
-          summary: "No instance of relay {{ $labels.relay }} is active"
-          description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
-          runbook_url: docs/runbooks/no-relay-active.md
       - alert: PgoutboxPositionStuck
         expr: |
           pgoutbox_seconds_since_confirm > 600
@@ -406,15 +465,6 @@ groups:
           summary: "{{ $labels.relay }}: the confirmed position has stalled while WAL is growing"
           description: "PostgreSQL retains all WAL after the confirmed position, even if the relay reports ready."
           runbook_url: docs/runbooks/position-stuck.md
-      - alert: PgoutboxSynchronousWalsender
-        expr: pgoutbox_walsender_synchronous == 1
-        for: 0s
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.relay }}: the relay counts as a synchronous standby"
-          description: "synchronous_standby_names matches the relay, so it disconnects and delivers nothing until the setting changes."
-          runbook_url: docs/runbooks/synchronous-walsender.md
       - alert: PgoutboxTransactionHoldsSlot
         expr: pgoutbox_holding_transaction_seconds > 1800
         for: 0s

@@ -9,10 +9,12 @@
 //! and publishes the latest state of each alert on a watch channel. Each *receiver*, an
 //! Alertmanager or a webhook, has its own task, so an unavailable receiver delays nothing else.
 //!
-//! An alert is firing until it has an `ends_at`, and resolved from then on.
+//! An alert is firing until it has an `ends_at`, and resolved from then on. `precedence` keeps the
+//! symptoms of an incident from firing beside the alert for its cause.
 //!
 //! The supervisor of a fleet has no rules. `fleet` sends its alerts through the same tasks.
 
+mod precedence;
 mod rule;
 mod receiver;
 mod fleet;
@@ -120,9 +122,7 @@ async fn run_evaluation_loop(
         // This reading is computed for the rules, but is also exported as a metric.
         metrics.seconds_since_confirm.set(readings.seconds_since_confirm);
 
-        // A rule returns its alert only if that has just fired or been resolved.
-        let changed: Vec<Alert> =
-            rules.iter_mut().filter_map(|rule| rule.evaluate(&readings, now)).collect();
+        let changed = rule::evaluate_all(&mut rules, &readings, now);
         for alert in &changed {
             log_transition(alert);
             record_in_journal(alert, &status.journal);

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | Inactive | Pending | Is past `threshold` |
 //! | Pending | Inactive | Is no longer past `threshold`, or is unknown |
-//! | Pending | Firing | Has been past `threshold` for the duration `fire_after` |
+//! | Pending | Firing | Has been past `threshold` for the duration `fire_after`, and the alert is not [held back](precedence) |
 //! | Firing | Inactive (*resolved*) | Has been back at `clear_threshold` for the duration `clear_after` |
 //!
 //! The rule's `bound` says whether *past* means above or below.
@@ -16,6 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
 
+use super::precedence;
 use crate::config::{AlertRule, AlertsConfig, Config, Severity};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
@@ -55,6 +56,8 @@ pub(super) struct RuleState {
     /// Whether the alert began before the last reload. A reload resets the delivery gauges, so
     /// their first healthy values do not show that this alert's fault is gone.
     predates_reload: bool,
+    /// Whether the alert for a cause is firing, so that this one must not begin to.
+    is_held_back: bool,
     /// The alert while it fires.
     pub(super) alert: Option<Alert>,
 }
@@ -142,6 +145,29 @@ pub(super) fn inherit_firing_alerts<'a>(
     }
 }
 
+/// Evaluates every rule. Returns the alerts that have just begun to fire or have just been
+/// resolved.
+pub(super) fn evaluate_all(
+    rules: &mut [RuleState],
+    readings: &Readings,
+    now: Moment,
+) -> Vec<Alert> {
+    let mut causes_first: Vec<&mut RuleState> = rules.iter_mut().collect();
+    causes_first.sort_by_key(|state| precedence::evaluation_order(&state.rule));
+
+    let mut changed = Vec::new();
+    let mut firing: Vec<&AlertRule> = Vec::new();
+    for state in causes_first {
+        state.is_held_back =
+            firing.iter().any(|cause| precedence::holds_back(cause, &state.rule, readings));
+        changed.extend(state.evaluate(readings, now));
+        if state.alert.is_some() {
+            firing.push(&state.rule);
+        }
+    }
+    changed
+}
+
 impl RuleState {
     /// Returns the rules of `config`, all inactive.
     pub(super) fn all(config: &Config) -> Vec<Self> {
@@ -156,6 +182,7 @@ impl RuleState {
                 condition: None,
                 transition_pending_since: None,
                 predates_reload: false,
+                is_held_back: false,
                 alert: None,
             }
         };
@@ -164,7 +191,7 @@ impl RuleState {
 
     /// Evaluates the rule. Returns the alert if it has just begun to fire or has just been
     /// resolved.
-    pub(super) fn evaluate(&mut self, readings: &Readings, now: Moment) -> Option<Alert> {
+    fn evaluate(&mut self, readings: &Readings, now: Moment) -> Option<Alert> {
         let AlertRule {
             metric, bound, threshold, clear_threshold, fire_after, clear_after, ..
         } = self.rule;
@@ -197,6 +224,9 @@ impl RuleState {
         }
         let since = *self.transition_pending_since.get_or_insert(now);
         if now.instant.saturating_duration_since(since.instant) < duration {
+            return None;
+        }
+        if self.is_held_back && !is_firing {
             return None;
         }
 

@@ -220,10 +220,10 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
     let alertmanager = PrivateAlertmanager::start().await;
     // These rules raise `BrokerUnreachable`, `NothingDelivered` and `Parked`, and are changed to
     // react quickly. The default rule for `ParkingFull` applies too, and fires above 80% of
-    // `parking.max_events`.
+    // `parking.max_events`. The extra label keeps the relay from holding `NothingDelivered` back.
     let rules = json!([
         {"sinks_disconnected": {"for": "0s", "clear_after": "0s"}},
-        {"seconds_since_delivery": {"above": "2s", "clear_after": "0s"}},
+        {"seconds_since_delivery": {"above": "2s", "clear_after": "0s", "labels": {"team": "shop"}}},
         {"parked_events": {"clear_after": "0s"}},
     ]);
     let alerts = json!({"alertmanager": alertmanager.url(), "rules": rules});

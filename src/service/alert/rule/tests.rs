@@ -8,8 +8,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::{AlertMetric, Bound, FleetMember};
-use crate::postgres::monitor::SlotReport;
-use crate::relay::status::state::{RelayStatus, State};
+use crate::postgres::monitor::{SlotReport, SlotStatistics};
+use crate::postgres::store::TableGap;
+use crate::relay::ownership::Ownership;
+use crate::relay::status::state::{RelayStatus, SinkStatus, State};
 use crate::report::lag::LagReport;
 
 pub(in crate::service::alert) fn config() -> Config {
@@ -247,6 +249,113 @@ fn a_reload_keeps_a_firing_alert_unless_its_rule_was_removed() {
     assert_eq!(after.rule.alert.as_ref().unwrap().starts_at, firing.starts_at);
     after.evaluate_lag(2.0, Some(1.0));
     assert!(after.evaluate_lag(4.0, Some(1.0)).unwrap().ends_at.is_some());
+}
+
+/// The default rules with a simulated clock.
+struct DefaultRules {
+    rules: Vec<RuleState>,
+    now: Moment,
+}
+
+impl DefaultRules {
+    /// `overrides` is the value of `alerts.rules`.
+    fn with(overrides: &str) -> Self {
+        let text = format!(
+            "source: {{postgres: {{url: postgres://localhost/shop}}}}\nalerts: {{rules: {overrides}}}"
+        );
+        let config = Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap();
+        Self { rules: RuleState::all(&config), now: Moment::now() }
+    }
+
+    /// Evaluates the rules for ten minutes. Returns the critical alerts that have begun to fire.
+    fn pages(&mut self, readings: &Readings) -> Vec<String> {
+        let mut changed = Vec::new();
+        for _ in 0..60 {
+            changed.extend(evaluate_all(&mut self.rules, readings, self.now));
+            self.now.instant += Duration::from_secs(10);
+        }
+        changed.retain(|alert| alert.ends_at.is_none() && alert.severity == Severity::Critical);
+        changed.into_iter().map(|alert| alert.name).collect()
+    }
+}
+
+/// Returns the readings of a halted relay that has delivered nothing for an hour.
+fn halted(ownership: Ownership) -> Readings {
+    let state = State::Halted { reason: "a fault".to_owned(), fix: None };
+    let lag = LagReport { looked_at: Some(Timestamp::from_micros(1)), ..LagReport::default() };
+    Readings {
+        relay: RelayStatus { state, ownership, ..RelayStatus::default() },
+        monitor: SlotReport { lag, ..SlotReport::default() },
+        seconds_since_delivery: 3600.0,
+        ..Readings::default()
+    }
+}
+
+fn replaced_table() -> Readings {
+    let mut readings = halted(Ownership::Owner);
+    let gap = serde_json::json!({"reason": "the table is not published", "fix": "publish it"});
+    readings.relay.publication_gap = Some(serde_json::from_value(gap).unwrap());
+    readings.monitor.gaps = vec![TableGap { fix: Some("init".to_owned()), ..TableGap::default() }];
+    readings
+}
+
+fn halted_with_wal_status(ownership: Ownership, status: &str) -> Readings {
+    let mut readings = halted(ownership);
+    let wal_status = Some(status.to_owned());
+    readings.monitor.slot = Some(SlotStatistics { wal_status, ..SlotStatistics::default() });
+    readings
+}
+
+#[test]
+fn a_replaced_table_pages_once_and_what_outlasts_its_repair_pages_then() {
+    let mut rules = DefaultRules::with("[]");
+    let mut readings = replaced_table();
+    assert_eq!(rules.pages(&readings), ["PgoutboxPublicationGap"]);
+
+    readings.relay.publication_gap = None;
+    readings.relay.state = State::Streaming;
+    readings.seconds_since_delivery = 0.0;
+    assert_eq!(rules.pages(&readings), ["PgoutboxTableGap"]);
+}
+
+#[test]
+fn a_lost_slot_pages_once() {
+    let readings = halted_with_wal_status(Ownership::Unowned, "lost");
+    assert_eq!(DefaultRules::with("[]").pages(&readings), ["PgoutboxHalted"]);
+}
+
+#[test]
+fn a_slot_that_can_still_be_saved_pages_during_a_halt() {
+    let readings = halted_with_wal_status(Ownership::Owner, "unreserved");
+    let pages = DefaultRules::with("[]").pages(&readings);
+    assert_eq!(pages, ["PgoutboxHalted", "PgoutboxWalStatusUnreserved"]);
+}
+
+#[test]
+fn a_cause_that_may_not_page_holds_nothing_back() {
+    for change in ["enabled: false", "for: 1h", "severity: warning", "labels: {team: dba}"] {
+        let mut rules = DefaultRules::with(&format!("[{{publication_gap: {{{change}}}}}]"));
+        let pages = rules.pages(&replaced_table());
+        assert!(pages.iter().any(|name| name == "PgoutboxHalted"), "{change}: {pages:?}");
+    }
+}
+
+#[test]
+fn a_custom_rule_is_never_held_back() {
+    let mut rules = DefaultRules::with("[{halted: {name: Mine, above: 0, severity: critical}}]");
+    assert_eq!(rules.pages(&replaced_table()), ["PgoutboxPublicationGap", "Mine"]);
+}
+
+#[test]
+fn an_unreachable_broker_holds_alerts_back_only_while_no_sink_is_connected() {
+    let sink = |connected| SinkStatus { connected, ..SinkStatus::default() };
+    let mut readings = Readings::default();
+    readings.relay.sinks = vec![sink(false), sink(false)];
+    let mut rules = DefaultRules::with("[]");
+    assert_eq!(rules.pages(&readings), ["PgoutboxBrokerUnreachable"]);
+
+    readings.relay.sinks = vec![sink(false), sink(true)];
+    assert_eq!(rules.pages(&readings), ["PgoutboxNoRelayActive"]);
 }
 
 fn random_lag_seconds() -> impl Strategy<Value = Option<f64>> {
