@@ -400,7 +400,7 @@ async fn check_settled(
         let has_pending = match rows.has_pending(session, state, table).await {
             Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
                 let fix =
-                    if is_streaming { table.select_fix(role) } else { table.polling_fix(role) };
+                    if is_streaming { table.streaming_fix(role) } else { table.polling_fix(role) };
                 return Err(failure.fix(fix));
             }
             result => result?,

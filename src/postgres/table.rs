@@ -303,16 +303,38 @@ impl Table {
         )
     }
 
-    /// Like [`Self::select_fix`], for a relay that polls. If the fix grants `SELECT` on a table
-    /// that is polled by a status column, it also grants the right to update that column.
+    /// Like [`Self::select_fix`], with all that a relay in WAL mode needs on the table.
+    pub fn streaming_fix(&self, role: &str) -> String {
+        let status_column = self.config.mark.as_ref().map(|mark| mark.column.as_str());
+        self.grants_fix(role, status_column)
+    }
+
+    /// Like [`Self::select_fix`], with all that a relay that polls needs on the table.
     pub fn polling_fix(&self, role: &str) -> String {
-        let select_fix = self.select_fix(role);
-        match self.polling_status_column() {
-            Ok(Some(status)) if !self.has_select_privilege => {
-                format!("{select_fix}, `{}`", mark_grant_sql(&self.name, &status.column, role))
-            }
-            _ => select_fix,
+        let status = self.polling_status_column().ok().flatten();
+        self.grants_fix(role, status.as_ref().map(|status| status.column.as_str()))
+    }
+
+    /// A role without `SELECT` usually has no privilege at all, as on a table that a migration has
+    /// replaced. The fix then also lets it mark, delete and insert rows, as far as it must.
+    fn grants_fix(&self, role: &str, status_column: Option<&str>) -> String {
+        let mut fix = self.select_fix(role);
+        if self.has_select_privilege {
+            return fix;
         }
+
+        let table = self.name.sql();
+        let grantee = escape_identifier(role);
+        if let Some(column) = status_column {
+            fix += &format!(", `{}`", mark_grant_sql(&self.name, column, role));
+        }
+        if self.config.retention.is_some() {
+            fix += &format!(", `GRANT DELETE ON {table} TO {grantee}`");
+        }
+        if self.config.schedule.is_some() {
+            fix += &format!(", `GRANT INSERT ON {table} TO {grantee}`");
+        }
+        fix
     }
 
     fn column(&self, name: &str) -> Option<&TableColumn> {

@@ -7,8 +7,16 @@ use bytes::BytesMut;
 use tokio_postgres::types::{ToSql, Type};
 
 /// The parameter types that the relay's queries use. The most frequent ones are tried first.
-const TYPES: [Type; 7] =
-    [Type::TEXT, Type::INT8, Type::INT4, Type::BOOL, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::OID];
+const TYPES: [Type; 8] = [
+    Type::TEXT,
+    Type::INT8,
+    Type::INT4,
+    Type::BOOL,
+    Type::TEXT_ARRAY,
+    Type::INT8_ARRAY,
+    Type::OID,
+    Type::BOOL_ARRAY,
+];
 
 /// Pairs each parameter with the first of [`TYPES`] that it can be encoded as, or else with
 /// `UNKNOWN`.

@@ -117,7 +117,7 @@ pub async fn coverage(
     }
 
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
-    let relations = read_relation_facts(session, &names, publication).await?;
+    let relations = read_relation_facts(session, &names, tables, publication).await?;
     // `relations` also has the inheritance children, for which `child` is set. They are checked
     // afterwards. `index` is the position in `tables` of the table itself, or of the table that
     // the child inherits from.
@@ -249,17 +249,25 @@ impl Coverage {
 }
 
 /// Reads `tables` and their inheritance children with one statement. A table that does not exist is
-/// left out.
+/// left out. `configs` has the settings of the tables, in the same order, which decide the
+/// privileges that they need. It may be empty.
 async fn read_relation_facts(
     session: &SqlSession,
     tables: &[TableName],
+    configs: &[TableConfig],
     publication: &str,
 ) -> Result<Vec<RelationFacts>, Failure> {
     let error_context = format!("reading publication `{publication}`");
     let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
     let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
+    let retains: Vec<bool> = configs.iter().map(|config| config.retention.is_some()).collect();
+    let schedules: Vec<bool> = configs.iter().map(|config| config.schedule.is_some()).collect();
+    let marks: Vec<Option<&str>> =
+        configs.iter().map(|config| config.mark.as_ref().map(|mark| &*mark.column)).collect();
     let sql = RelationFacts::sql();
-    session.read(&error_context, &sql, &[&schemas, &names, &publication]).await
+    session
+        .read(&error_context, &sql, &[&schemas, &names, &publication, &retains, &schedules, &marks])
+        .await
 }
 
 /// Whether the publication streams rows under the name `table`.
@@ -268,7 +276,8 @@ pub(super) async fn is_published(
     publication: &str,
     table: &TableName,
 ) -> Result<bool, Failure> {
-    let found = read_relation_facts(session, std::slice::from_ref(table), publication).await?;
+    let tables = std::slice::from_ref(table);
+    let found = read_relation_facts(session, tables, /* configs */ &[], publication).await?;
     Ok(found.iter().any(|facts| facts.child.is_none() && facts.coverage().is_published))
 }
 

@@ -246,7 +246,7 @@ impl BackfillObstacle {
             }
             Self::NoSelect => {
                 let fix = match source.mode {
-                    SourceMode::Wal => table.select_fix(role),
+                    SourceMode::Wal => table.streaming_fix(role),
                     SourceMode::Table => table.polling_fix(role),
                 };
                 (format!("role `{role}` cannot read all its rows"), fix)

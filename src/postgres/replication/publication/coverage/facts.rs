@@ -36,7 +36,7 @@ pub(super) struct RelationFacts {
     publishes_generated: bool,
     /// The tables that a publication of all tables excludes, from PostgreSQL 19 on.
     exceptions: Vec<ExcludedTable>,
-    /// The `GRANT` statements that the connected role needs before it can read the table at all.
+    /// The `GRANT` statements for what the connected role lacks to read and maintain the table.
     #[serde(default)]
     missing_grants: Vec<String>,
 }

@@ -1,16 +1,35 @@
 -- The `RelationFacts` of the tables with the schemas $1 and the names $2, and then of their inheritance children, for
 -- publication $3. `pg_publication_tables` would lock every table, so this reads the catalogs behind it.
+-- For each table, $4 and $5 say whether it has `retention` and a `schedule`, and $6 names its `mark` column. They may be empty.
 SELECT wanted.index - 1 AS index,
        CASE WHEN class.oid <> wanted.root THEN json_build_object(
            'schema', (SELECT nspname FROM pg_namespace WHERE oid = class.relnamespace), 'table', class.relname) END AS child,
        ($family$) AS family,
        -- An inheritance child is read through its parent, and needs no privileges.
-       array_remove(ARRAY[
-           CASE WHEN class.oid = wanted.root AND NOT has_schema_privilege(class.relnamespace, 'USAGE')
-                THEN format('GRANT USAGE ON SCHEMA %s TO %I', class.relnamespace::regnamespace, current_user) END,
-           CASE WHEN class.oid = wanted.root AND NOT has_any_column_privilege(class.oid, 'SELECT')
-                THEN format('GRANT SELECT ON %s.%I TO %I', class.relnamespace::regnamespace, class.relname, current_user) END],
-           NULL) AS missing_grants,
+       ARRAY(
+           SELECT format('GRANT %s TO %I', missing.privilege, current_user)
+           FROM format('%s.%I', class.relnamespace::regnamespace, class.relname) AS table_name
+           CROSS JOIN LATERAL (
+               SELECT 1, format('USAGE ON SCHEMA %s', class.relnamespace::regnamespace)
+               WHERE NOT has_schema_privilege(class.relnamespace, 'USAGE')
+               UNION ALL
+               SELECT 2, format('SELECT ON %s', table_name) WHERE NOT has_any_column_privilege(class.oid, 'SELECT')
+               UNION ALL
+               SELECT 3, format('DELETE ON %s', table_name) WHERE wanted.has_retention AND NOT has_table_privilege(class.oid, 'DELETE')
+               UNION ALL
+               SELECT 4, format('UPDATE (%I) ON %s', attname, table_name) FROM pg_attribute
+               WHERE attrelid = class.oid AND attname = wanted.status_column::name AND NOT has_column_privilege(attrelid, attnum, 'UPDATE')
+               UNION ALL
+               SELECT 5, format('INSERT ON %s', table_name) WHERE wanted.has_schedule AND NOT has_any_column_privilege(class.oid, 'INSERT')
+               UNION ALL
+               -- An insert needs the sequences of the column defaults.
+               SELECT 6, format('USAGE ON SEQUENCE %s.%I', counter.relnamespace::regnamespace, counter.relname) FROM pg_attrdef
+               JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass
+               JOIN pg_sequence ON seqrelid = refobjid
+               JOIN pg_class AS counter ON counter.oid = seqrelid
+               WHERE wanted.has_schedule AND adrelid = class.oid AND NOT has_sequence_privilege(seqrelid, 'USAGE, UPDATE')
+               ) AS missing (step, privilege)
+           WHERE class.oid = wanted.root ORDER BY missing.step) AS missing_grants,
        ARRAY(
            SELECT facts FROM unnest(CASE WHEN class.relkind = 'p' THEN tree.members ELSE ARRAY[class.oid] END) AS member
            CROSS JOIN LATERAL (
@@ -36,8 +55,9 @@ SELECT wanted.index - 1 AS index,
            SELECT json_build_object('oid', prrelid::bigint, 'sql_name', prrelid::regclass::text)
            FROM pg_publication_rel WHERE publication.puballtables AND prpubid = publication.oid ORDER BY oid) AS exceptions
 FROM (
-    SELECT named.index, class.oid AS root, member AS oid
-    FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS named (schema, name, index)
+    SELECT named.index, class.oid AS root, member AS oid, named.has_retention, named.has_schedule, named.status_column
+    FROM unnest($1::text[], $2::text[], $4::boolean[], $5::boolean[], $6::text[])
+         WITH ORDINALITY AS named (schema, name, has_retention, has_schedule, status_column, index)
     JOIN pg_namespace AS schema ON schema.nspname = named.schema::name
     JOIN pg_class AS class ON class.relnamespace = schema.oid AND class.relname = named.name::name
     CROSS JOIN unnest(CASE WHEN class.relkind = 'r' AND class.relhassubclass THEN ($tree$) ELSE ARRAY[class.oid] END) AS member

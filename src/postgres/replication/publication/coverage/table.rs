@@ -31,7 +31,7 @@ pub(super) struct TableCoverage {
     /// The `ALTER PUBLICATION` clause that removes only this table from the `EXCEPT` list. It is
     /// `Some` exactly for a publication `FOR ALL TABLES`.
     pub(super) include_clause: Option<String>,
-    /// The `GRANT` statements that the connected role needs before it can read the table at all.
+    /// The `GRANT` statements for what the connected role lacks to read and maintain the table.
     pub(super) missing_grants: Vec<String>,
 }
 
