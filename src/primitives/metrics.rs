@@ -12,6 +12,7 @@
 //!   Prometheus server.
 //! - `families` lists all registered metrics, for the tests of dashboards, alert rules and
 //!   documentation. Its Cargo feature, `internals`, is only for tests and benchmarks.
+//! - `upkeep` has the current failures of marking and retention.
 
 mod alerts;
 mod cleaning;
@@ -19,6 +20,7 @@ mod counters;
 mod delays;
 #[cfg(feature = "internals")]
 pub mod families;
+mod upkeep;
 
 use std::collections::HashMap;
 
@@ -32,6 +34,7 @@ use prometheus::{
     Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     Opts, Registry, TextEncoder,
 };
+pub use upkeep::{UpkeepFailure, UpkeepFailures, UpkeepJob};
 
 use super::stderr;
 
@@ -92,6 +95,7 @@ pub struct Metrics {
     pub reloads_applied: IntCounter,
     pub reloads_refused: IntCounter,
     pub cleaning: CleaningMetrics,
+    pub upkeep_failures: UpkeepFailures,
     pub spans: SpanMetrics,
     /// Counts acknowledged events, with the label `sink`.
     delivered: IntCounterVec,
@@ -272,6 +276,7 @@ impl Metrics {
             source_connected: int_gauge("source_connected", "1 while the source is connected")?,
             alerts: AlertMetrics::new(registry, counters)?,
             cleaning: CleaningMetrics::new(registry, counters)?,
+            upkeep_failures: UpkeepFailures::default(),
             spans: SpanMetrics(counter_vec(
                 "spans_total",
                 "Sampled OpenTelemetry spans",

@@ -64,7 +64,7 @@ use crate::config::{Config, Secret};
 use crate::postgres::monitor::SlotReport;
 use crate::postgres::store::extra_row::forwarding::RequestForwarder;
 use crate::primitives::lsn::Lsn;
-use crate::primitives::metrics::Metrics;
+use crate::primitives::metrics::{Metrics, UpkeepFailure};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
 use crate::relay::instances::{Fitness, InstanceChannel, InstanceEntry, UnsharedFault};
@@ -229,6 +229,7 @@ impl Status {
             problems: Vec::new(),
             attention: Vec::new(),
             failing_receivers: self.failing_receivers.list(),
+            upkeep_failures: self.metrics.upkeep_failures.list(),
             name: self.config.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             process_started_at: Some(self.process_started_at),
@@ -334,6 +335,9 @@ pub struct StatusSnapshot {
     /// The alert receivers that cannot be notified. The JSON lists them under `problems`.
     #[serde(skip)]
     pub failing_receivers: Vec<FailingReceiver>,
+    /// Why rows cannot be marked or deleted. The JSON lists these failures under `problems`.
+    #[serde(skip)]
+    pub upkeep_failures: Vec<UpkeepFailure>,
 }
 
 impl StatusSnapshot {

@@ -263,6 +263,9 @@ impl Walk<'_> {
             }
             "receipts_discarded" => Some("discarded receipts remain lost"),
             "reload_refused" => Some("a reload remains refused until the next one"),
+            "retention" if entry["detail"].is_string() => {
+                Some("a failure is shown until the next pass of retention")
+            }
             "retention" if keeps_expired_rows => {
                 Some("expired rows are counted until the next pass of retention")
             }

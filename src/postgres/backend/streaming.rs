@@ -249,7 +249,8 @@ impl Postgres {
 
         wal.start_guard(session, owned_state);
         if let Some(epoch_claim) = epoch_claim
-            && let Some(marker) = RowMarker::new(&self.settings, config, epoch_claim)
+            && let Some(marker) =
+                RowMarker::new(&self.settings, config, epoch_claim, context.metrics)
         {
             // `processed` wakes the task whenever more rows may have become processed.
             wal.spawn_background_task(|processed| marker.run(processed));

@@ -66,6 +66,8 @@ pub enum ProblemKind {
     Resharding,
     /// Receipts could not be written, so the audit cannot check their rows.
     ReceiptsDiscarded,
+    /// The status column of processed rows cannot be set.
+    Marking,
     /// Retention has not deleted rows that have expired.
     Retention,
     /// The latest reload was refused, so the relay runs with an earlier configuration.
@@ -144,6 +146,7 @@ impl ProblemKind {
             Self::Throttled => AlertMetric::WindowEvents,
             Self::StaleSchemas
             | Self::ReceiptsDiscarded
+            | Self::Marking
             | Self::Retention
             | Self::AlertReceiver
             | Self::WorseInstance
@@ -200,6 +203,7 @@ impl ProblemTracker {
             causes::mention_other_instances(problem, status);
             causes::announce_takeover(problem, status);
         }
+        problems.extend(causes::upkeep_problems(&status.upkeep_failures));
         problems.extend(causes::retention_problem(status));
         problems.extend(causes::worse_instance(status));
         problems.extend(status.failing_receivers.iter().map(causes::failing_receiver));

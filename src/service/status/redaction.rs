@@ -33,6 +33,10 @@ pub(super) fn redact_inputs(status: &mut StatusSnapshot) {
         hide_error(Some(&mut unshared.fault.error));
         hide_fix(unshared.fault.fix.as_mut());
     }
+    for failure in &mut status.upkeep_failures {
+        hide_error(Some(&mut failure.error));
+        hide_fix(failure.fix.as_mut());
+    }
 }
 
 /// Replaces the text of a firing alert with its rule.

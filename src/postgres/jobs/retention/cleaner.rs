@@ -27,7 +27,7 @@ use crate::postgres::store::format;
 use crate::postgres::store::latest_session::LatestSession;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::metrics::Metrics;
+use crate::primitives::metrics::{Metrics, UpkeepJob};
 use crate::relay::instances::InstanceChannel;
 use crate::report::cleaning::CleaningReport;
 use crate::report::cleaning::KeepReason;
@@ -41,8 +41,8 @@ const RUNS_PER_RETENTION_PERIOD: u32 = 24;
 /// How often the task checks whether this instance has taken over, while it waits for that.
 const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest wait for the next run after a table was locked, or was first seen with unprocessed
-/// expired rows.
+/// The longest wait for the next run after a table was locked, could not be cleaned, or was first
+/// seen with unprocessed expired rows.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The backoff after a run that failed as a whole.
@@ -133,6 +133,7 @@ impl CleanerTask {
                 // A standby does not clean, so it would report its last findings forever.
                 self.metrics.cleaning.overdue_rows.set(0);
                 self.metrics.cleaning.missing_partitions.set(0);
+                self.metrics.upkeep_failures.forget(UpkeepJob::Retention);
                 sleep(TAKEOVER_CHECK_INTERVAL).await;
                 continue;
             }
@@ -177,7 +178,9 @@ impl CleanerTask {
                     self.on_table_failure(&name, WarningSubject::Partitions, failure)?;
                 }
             }
-            match self.clean(table).await {
+            let cleaned = self.clean(table).await;
+            self.show_in_status(&name, cleaned.as_ref().err());
+            match cleaned {
                 Ok(None) => {}
                 Ok(Some(report)) => {
                     overdue_rows += report.overdue;
@@ -190,6 +193,8 @@ impl CleanerTask {
         let metrics = &self.metrics.cleaning;
         metrics.overdue_rows.set(overdue_rows.cast_signed());
         metrics.missing_partitions.set(missing_partitions);
+        let names: Vec<_> = tables.iter().map(|table| TableName::from(table).to_string()).collect();
+        self.metrics.upkeep_failures.retain_tables(UpkeepJob::Retention, &names);
 
         let retentions = tables.iter().filter_map(|table| table.retention.as_ref());
         let interval = retentions.map(|retention| retention.keep / RUNS_PER_RETENTION_PERIOD).min();
@@ -291,6 +296,21 @@ impl CleanerTask {
         debug!("leaving retention to the process that ran the latest session");
         self.awaits_session = true;
         Ok(false)
+    }
+
+    /// Records why the table could not be cleaned, or with `None` that nothing has failed. A lock
+    /// is no fault, because a migration can hold one for long.
+    fn show_in_status(&mut self, table: &TableName, failure: Option<&Failure>) {
+        let failures = &self.metrics.upkeep_failures;
+        match failure {
+            None => failures.clear(UpkeepJob::Retention, Some(table.to_string())),
+            Some(failure) if failure.error_code() == Some(LOCK_NOT_AVAILABLE) => {}
+            Some(failure) => {
+                failures.record(UpkeepJob::Retention, Some(table.to_string()), failure);
+                // The problem must end soon after its fix.
+                self.needs_recheck = true;
+            }
+        }
     }
 
     /// Logs a failure that concerns only this table, so that the other tables are still cleaned. A

@@ -11,7 +11,6 @@
 //! to `unsent`, marking it would falsely say that it was sent. The rows of a table are therefore
 //! marked only once the stored state records its leftovers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +30,7 @@ use crate::postgres::store::relay_row::relays;
 use crate::postgres::store::{StoredState, amend_state};
 use crate::postgres::table::{Catalog, Leftovers, StatusColumn, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
+use crate::primitives::metrics::{Metrics, UpkeepJob};
 use crate::primitives::sabotage;
 
 const MAX_ROWS_PER_UPDATE: u64 = 1000;
@@ -50,8 +50,14 @@ pub struct RowMarker {
     source: PostgresConfig,
     /// The relay's slot name, and the epoch that every write checks.
     claim: EpochClaim,
-    /// The quoted names of the tables whose last update failed.
-    failing_tables: BTreeSet<String>,
+    /// Receives the failures, which `status` shows.
+    metrics: Arc<Metrics>,
+}
+
+impl Drop for RowMarker {
+    fn drop(&mut self) {
+        self.metrics.upkeep_failures.forget(UpkeepJob::Marking);
+    }
 }
 
 impl RowMarker {
@@ -60,6 +66,7 @@ impl RowMarker {
         settings: &Settings,
         config: &Config<PostgresConfig>,
         claim: EpochClaim,
+        metrics: &Arc<Metrics>,
     ) -> Option<Self> {
         let source = &config.source;
         source.table_configs().any(|table| table.mark.is_some()).then(|| Self {
@@ -67,17 +74,22 @@ impl RowMarker {
             user: settings.user.clone(),
             source: source.clone(),
             claim,
-            failing_tables: BTreeSet::new(),
+            metrics: Arc::clone(metrics),
         })
     }
 
     /// Runs until it is dropped. `rows_processed` is notified when more rows may have become
     /// processed.
-    pub async fn run(mut self, rows_processed: Arc<Notify>) {
+    pub async fn run(self, rows_processed: Arc<Notify>) {
         let mut connection = self.connector.session("marks");
         loop {
             if let Err(failure) = self.mark_until_idle(&mut connection, &rows_processed).await {
                 debug!(%failure, "status column updates postponed");
+                self.metrics.upkeep_failures.record(
+                    UpkeepJob::Marking,
+                    /* table */ None,
+                    &failure,
+                );
             }
             // A server in smart shutdown would wait for an idle connection.
             connection.close();
@@ -91,7 +103,7 @@ impl RowMarker {
 
     /// Marks rows until none have become processed for [`IDLE_TIMEOUT`].
     async fn mark_until_idle(
-        &mut self,
+        &self,
         connection: &mut RenewedSession,
         rows_processed: &Notify,
     ) -> Result<(), Failure> {
@@ -117,9 +129,11 @@ impl RowMarker {
                 if let Some(state) = self.own_state(&relays).filter(|it| !it.lacks_leftovers(table))
                 {
                     let marked = self.mark_table(session, table, state, &relays).await;
-                    self.log_result(table, marked);
+                    self.report_result(table, marked);
                 }
             }
+            let names: Vec<_> = catalog.tables.values().map(|it| it.name.to_string()).collect();
+            self.metrics.upkeep_failures.retain_tables(UpkeepJob::Marking, &names);
 
             if timeout(IDLE_TIMEOUT, rows_processed.notified()).await.is_err() {
                 return Ok(());
@@ -136,7 +150,7 @@ impl RowMarker {
     /// `init` normally records them, but not if it only printed an SQL script, or if the status
     /// column was configured later.
     async fn record_leftovers(
-        &mut self,
+        &self,
         session: &SqlSession,
         catalog: &Catalog,
         relays: &[StoredState],
@@ -148,7 +162,7 @@ impl RowMarker {
             match Leftovers::read(session, table, earlier).await {
                 Ok(Some(leftovers)) => found.push((table, leftovers)),
                 Ok(None) => {}
-                Err(failure) => self.log_result(table, Err(failure)),
+                Err(failure) => self.report_result(table, Err(failure)),
             }
         }
         if found.is_empty() {
@@ -168,18 +182,21 @@ impl RowMarker {
         amend_state(session, &self.claim.slot, self.claim.epoch, record).await.map(|()| true)
     }
 
-    /// Logs the result of marking a table. Of consecutive failures, only the first is a warning.
-    fn log_result(&mut self, table: &Table, marked: Result<(), Failure>) {
+    /// Reports the result of marking a table. Of consecutive failures, only the first is logged as
+    /// a warning.
+    fn report_result(&self, table: &Table, marked: Result<(), Failure>) {
         let name = &table.name;
-        match marked {
-            Ok(()) => drop(self.failing_tables.remove(&name.sql())),
-            Err(failure) if self.failing_tables.insert(name.sql()) => {
-                let fix = failure.known_fix().unwrap_or("the relay retries");
-                warn!(table = %name, %failure, fix, "cannot update the status column of sent rows; delivery continues");
-            }
-            Err(failure) => {
-                debug!(table = %name, %failure, "still cannot update the status column of sent rows");
-            }
+        let failures = &self.metrics.upkeep_failures;
+        let Err(failure) = marked else {
+            failures.clear(UpkeepJob::Marking, Some(name.to_string()));
+            return;
+        };
+        let is_first = failures.record(UpkeepJob::Marking, Some(name.to_string()), &failure);
+        if is_first {
+            let fix = failure.known_fix().unwrap_or("the relay retries");
+            warn!(table = %name, %failure, fix, "cannot update the status column of sent rows; delivery continues");
+        } else {
+            debug!(table = %name, %failure, "still cannot update the status column of sent rows");
         }
     }
 

@@ -13,6 +13,7 @@ use crate::postgres::store::shards::members::SetStatus;
 use crate::primitives::advice::{
     ALERTS_TEST, CHECK, CLEAN, PARKED_LIST, PARKED_RETRY, PARKED_SKIP, RELOAD, RESUME,
 };
+use crate::primitives::metrics::{UpkeepFailure, UpkeepJob};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::pause::PausedSink;
@@ -28,13 +29,15 @@ use crate::service::status::{FailingReceiver, RankedGaps, StatusSnapshot};
 
 const EFFECT_DELIVERY_STOPPED: &str = "no events are delivered; they wait in the database";
 const EFFECT_KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
+const EFFECT_TABLE_GROWS: &str = "delivery is unaffected, but the table grows";
 const NO_ACTION: &str = "no action is needed";
 
 /// The SQLSTATE of "permission denied".
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 /// Returns the current problems that can explain an alert, in no particular order. The parent
-/// module adds the others: [`retention_problem`], [`worse_instance`] and [`failing_receiver`].
+/// module adds the others: [`upkeep_problems`], [`retention_problem`], [`worse_instance`] and
+/// [`failing_receiver`].
 pub(super) fn find(
     relay: &RelayStatus,
     monitor: &SlotReport,
@@ -580,15 +583,41 @@ fn stale_schemas(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem { detail: Some(stale.reason), ..problem })
 }
 
+/// Reports each job that fails to mark or delete rows. A problem describes the job's first failure,
+/// and only counts the others, because a pattern can match thousands of tables.
+pub(super) fn upkeep_problems(failures: &[UpkeepFailure]) -> impl Iterator<Item = Problem> {
+    let jobs = [UpkeepJob::Marking, UpkeepJob::Retention];
+    jobs.into_iter().filter_map(move |job| upkeep_problem(job, failures))
+}
+
+fn upkeep_problem(job: UpkeepJob, failures: &[UpkeepFailure]) -> Option<Problem> {
+    let mut failures = failures.iter().filter(|failure| failure.job == job);
+    let first = failures.next()?;
+    let (kind, action, effect) = match job {
+        UpkeepJob::Marking => (
+            Kind::Marking,
+            "set the status column",
+            "delivery is unaffected, but delivered rows still look unsent",
+        ),
+        UpkeepJob::Retention => (Kind::Retention, "delete the expired rows", EFFECT_TABLE_GROWS),
+    };
+    let tables = match (&first.table, failures.count() as u64) {
+        (None, _) => "any table".to_owned(),
+        (Some(table), 0) => format!("table `{table}`"),
+        (Some(table), more) => format!("table `{table}` (and {})", counted(more, "more table")),
+    };
+
+    let cause = format!("the relay cannot {action} of {tables}");
+    let problem = Problem::new(kind, Warning, cause, effect)
+        .with_fix(first.fix.clone())
+        .stating([ReportedFailure::new(&first.error, first.fix.clone())]);
+    Some(Problem { subject: first.table.clone(), detail: Some(first.error.clone()), ..problem })
+}
+
 /// Reports the expired rows that retention has not deleted.
 pub(super) fn retention_problem(status: &StatusSnapshot) -> Option<Problem> {
     let cause = format!("{} kept by retention", counted(status.overdue_rows, "expired row"));
-    let problem = Problem::new(
-        Kind::Retention,
-        Warning,
-        cause,
-        "delivery is unaffected, but the table grows",
-    );
+    let problem = Problem::new(Kind::Retention, Warning, cause, EFFECT_TABLE_GROWS);
     (status.overdue_rows > 0)
         .then(|| problem.with_fix(format!("`{CLEAN}` names the cause and the fix")))
 }

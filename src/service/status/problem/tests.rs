@@ -8,6 +8,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::primitives::metrics::{UpkeepFailure, UpkeepJob};
 use crate::relay::status::state::{Clause, ObstacleStatus, State};
 use crate::service::status::{AlertStatus, Explanation};
 
@@ -60,6 +61,27 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
         alert.condition = None;
     }
     assert_eq!(ranked_problems(&status), ["Info Backfill "]);
+}
+
+#[test]
+fn each_failing_upkeep_job_is_one_warning_with_the_fix_for_its_first_table() {
+    let denied = |job, table: &str| UpkeepFailure {
+        job,
+        table: Some(table.to_owned()),
+        error: "permission denied".to_owned(),
+        fix: Some(format!("grant on {table}")),
+    };
+    let mut status = status(json!({"state": "streaming"}), NO_ALERTS);
+    status.upkeep_failures = vec![
+        denied(UpkeepJob::Marking, "a"),
+        denied(UpkeepJob::Marking, "b"),
+        denied(UpkeepJob::Retention, "b"),
+    ];
+    assert_eq!(ranked_problems(&status), ["Warning Marking ", "Warning Retention "]);
+
+    let problems = ProblemTracker::default().update(&status);
+    let cause = "the relay cannot set the status column of table `a` (and 1 more table)";
+    assert_eq!([&problems[0].cause, &problems[0].fix], [cause, "grant on a"]);
 }
 
 #[test]
