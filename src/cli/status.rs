@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::endpoint::{
@@ -41,7 +41,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const EXAMPLES: &str = "\
 On a terminal, shows the state, each problem with its fix, and the main figures. A pipe gets every line.
 Queries the relay's /status endpoint twice, 1 s apart, to calculate rates (once with --json).
-If the relay is down, reads the lag of its slot from the database.
+If the relay is down, reads the lag of its slot from the database, and --json prints the state `unreachable`.
 Without the relay's token, which it reads through the configuration file, it shows no text from rows.
 
 For several shards, shows one line per shard, from the database and from the relays that answer on this host.
@@ -157,7 +157,7 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
                     let showing = fleet::run(&command.peer, directory, arguments.watch, format);
                     return Box::pin(showing).await;
                 }
-                Err(failure) if !arguments.watch => return Err(failure),
+                Err(failure) if !arguments.watch => return Err(report_no_answer(failure, format)),
                 _ => {}
             }
         }
@@ -234,6 +234,35 @@ fn failure_lines(failure: &Failure) -> Vec<StatusLine> {
     let error = StatusLine::unlabeled(format!("error: {failure}"));
     let fix = failure.known_fix().map(|fix| StatusLine::unlabeled(format!(" fix: {fix}")));
     [error].into_iter().chain(fix).collect()
+}
+
+/// Returns what `--json` prints in place of the status after `failure`. It has a problem, so that a
+/// script which looks only for those does not take the relay for healthy.
+fn unreachable_document(failure: &Failure) -> Value {
+    let reason = failure.to_string();
+    let fix = failure.known_fix();
+    json!({
+        "state": "unreachable",
+        "reason": reason,
+        "fix": fix,
+        "problems": [{"kind": "unreachable", "severity": "critical", "cause": reason, "fix": fix}],
+    })
+}
+
+/// Prints the [`unreachable_document`] if `format` is JSON, and returns `failure` for the command
+/// to fail with.
+fn report_no_answer(failure: Failure, format: Format) -> Failure {
+    if format == Format::Json {
+        // `failure` matters more than an error of standard output.
+        print(&format!("{:#}\n", unreachable_document(&failure))).ok();
+    }
+    failure
+}
+
+/// Prints the line of `--watch --json` for a request that has failed.
+fn print_unreachable_line(failure: &Failure) -> io::Result<()> {
+    print_failure(failure);
+    print(&format!("{}\n", unreachable_document(failure)))
 }
 
 struct StatusCommand {
@@ -319,7 +348,7 @@ impl StatusCommand {
             }
         }
 
-        let (document, mut status) = answer?;
+        let (document, mut status) = answer.map_err(|it| report_no_answer(it, self.format))?;
         let write_result = if self.format == Format::Json {
             if status.is_redacted {
                 print_note(&self.describe_redaction());
@@ -364,10 +393,7 @@ impl StatusCommand {
             let write_result = match &answer {
                 Ok((document, _)) if self.format == Format::Json => print(&format!("{document}\n")),
                 Ok((_, status)) => screen.show(&self.lines(status, previous_status.as_ref())),
-                Err(failure) if self.format == Format::Json => {
-                    print_failure(failure);
-                    Ok(())
-                }
+                Err(failure) if self.format == Format::Json => print_unreachable_line(failure),
                 Err(failure) => {
                     let mut lines = failure_lines(failure);
                     lines.extend(self.slot_line().await);

@@ -10,10 +10,10 @@ use std::process::ExitCode;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{Format, SAMPLE_INTERVAL};
+use super::{Format, SAMPLE_INTERVAL, print_unreachable_line, report_no_answer};
 use crate::cli::fleet_endpoint::{fetch_fleet_status, is_of_directory, other_listener_fix};
+use crate::cli::output_failure;
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
-use crate::cli::{output_failure, print_failure};
 use crate::config::{FleetMember, Severity};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
@@ -32,7 +32,8 @@ pub(super) async fn run(
     format: Format,
 ) -> Result<ExitCode, Failure> {
     if !watch {
-        let (document, status) = fetch(peer, directory).await?;
+        let answer = fetch(peer, directory).await;
+        let (document, status) = answer.map_err(|failure| report_no_answer(failure, format))?;
         let written = match format {
             Format::Json => print(&format!("{document:#}\n")),
             _ => Screen::scrolling().show(&lines(&status, format)),
@@ -62,10 +63,7 @@ async fn print_repeatedly(peer: &RelayPeer, directory: Option<&Path>, format: Fo
         let written = match (fetch(peer, directory).await, format) {
             (Ok((document, _)), Format::Json) => print(&format!("{document}\n")),
             (Ok((_, status)), _) => screen.show(&lines(&status, format)),
-            (Err(failure), Format::Json) => {
-                print_failure(&failure);
-                Ok(())
-            }
+            (Err(failure), Format::Json) => print_unreachable_line(&failure),
             (Err(failure), _) => screen.show(&super::failure_lines(&failure)),
         };
         if let Err(error) = written {

@@ -11,7 +11,10 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{ExpectedRelay, Format, SAMPLE_INTERVAL, configured_relay, fetch_status};
+use super::{
+    ExpectedRelay, Format, SAMPLE_INTERVAL, configured_relay, fetch_status, print_unreachable_line,
+    report_no_answer,
+};
 use crate::admin::shards::{overview, slot_statistics};
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
 use crate::cli::token::TokenSource;
@@ -61,7 +64,7 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let mut screen = if watch { Screen::redrawing() } else { Screen::scrolling() };
     if !watch {
-        let answer = SetAnswer::read(config).await?;
+        let answer = SetAnswer::read(config).await.map_err(|it| report_no_answer(it, format))?;
         answer.show(config, &mut screen, format).map_err(output_failure)?;
         let is_ready = answer.shards.iter().all(ShardAnswer::is_ready);
         return Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE });
@@ -71,6 +74,9 @@ pub(super) async fn run(
         loop {
             match SetAnswer::read(config).await {
                 Ok(answer) => answer.show(config, &mut screen, format).map_err(output_failure)?,
+                Err(failure) if format == Format::Json => {
+                    print_unreachable_line(&failure).map_err(output_failure)?;
+                }
                 Err(failure) => print_failure(&failure),
             }
             sleep(SAMPLE_INTERVAL).await;

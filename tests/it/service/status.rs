@@ -17,6 +17,8 @@ in_fast_suite!(a_relay_that_streams_is_shown_and_ready);
 on_postgres!(
     a_halted_relay_is_shown_with_the_event_and_the_fix,
     a_parked_event_is_shown_and_the_relay_stays_ready,
+    the_fix_for_a_replaced_table_grants_all_that_the_relay_needs,
+    failures_to_mark_and_delete_rows_are_problems_until_their_fixes_are_applied,
     a_polling_relay_is_shown_as_caught_up_until_an_event_is_parked,
     a_terminal_gets_the_short_view_with_each_problem_once,
     watch_continues_through_a_relay_restart_and_exits_cleanly,
@@ -85,6 +87,67 @@ async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
     let document: Value = serde_json::from_str(&document).unwrap();
     assert_eq!((&document["state"], &document["name"]), (&json!("streaming"), &json!("orders")));
     assert_eq!(document["events_received"], 1);
+}
+
+/// Creates and initializes an outbox whose rows the relay marks, and deletes after `keep`.
+async fn set_up_maintained_outbox(server: Server, keep: &str) -> (Database, Settings) {
+    let database = Database::create(server, "status").await;
+    database.create_outbox().await;
+    database.sql().run("ALTER TABLE outbox ADD processed_at timestamptz").await;
+    let table =
+        json!({"table": "public.outbox", "mark": "processed_at", "retention": {"keep": keep}});
+    let settings = Settings::stdout(&database).with("source.postgres.tables", json!([table]));
+    Relay::init(&settings, &database.admin_url());
+    (database, settings)
+}
+
+/// Returns the SQL between the first backticks of the fix for the problem of this `kind`.
+fn sql_fix<'a>(status: &'a Value, kind: &str) -> Option<&'a str> {
+    let problem = status["problems"].as_array()?.iter().find(|it| it["kind"] == kind)?;
+    problem["fix"].as_str()?.split('`').nth(1)
+}
+
+async fn the_fix_for_a_replaced_table_grants_all_that_the_relay_needs(server: Server) {
+    let (database, settings) = set_up_maintained_outbox(server, "7d").await;
+    let mut relay = Relay::streaming(&settings).await;
+    let replace = "ALTER TABLE outbox RENAME TO outbox_old;
+                   CREATE TABLE outbox (LIKE outbox_old INCLUDING ALL)";
+    database.sql().run(replace).await;
+    database.insert("order", "a", 1).await;
+
+    let has_alert_and_fix = |status: &Value| {
+        status["alerts"].to_string().contains("PgoutboxPublicationGap")
+            && sql_fix(status, "halted").is_some()
+    };
+    let status = relay.wait_status("the alert", has_alert_and_fix).await;
+    assert_eq!(status["alerts"].as_array().unwrap().len(), 1, "{status}");
+    database.sql().run(sql_fix(&status, "halted").unwrap()).await;
+
+    let may_delete =
+        format!("SELECT has_table_privilege('{}', 'outbox', 'DELETE')", database.name());
+    assert_eq!(database.sql().value(&may_delete).await.as_deref(), Some("t"));
+    relay.wait_printed(1).await;
+    wait_until("the mark", async || database.sql().value("SELECT processed_at FROM outbox").await)
+        .await;
+}
+
+async fn failures_to_mark_and_delete_rows_are_problems_until_their_fixes_are_applied(
+    server: Server,
+) {
+    let (database, settings) = set_up_maintained_outbox(server, "1m").await;
+    let mut relay = Relay::streaming(&settings).await;
+    database.sql().run(&format!("REVOKE UPDATE, DELETE ON outbox FROM {}", database.name())).await;
+    database.insert("order", "a", 1).await;
+
+    for kind in ["marking", "retention"] {
+        let status = relay.wait_status(kind, |status| sql_fix(status, kind).is_some()).await;
+        database.sql().run(sql_fix(&status, kind).unwrap()).await;
+    }
+    // A new row wakes the task that marks rows.
+    database.insert("order", "a", 2).await;
+    for kind in ["marking", "retention"] {
+        relay.wait_status("the end of the problem", |status| sql_fix(status, kind).is_none()).await;
+    }
 }
 
 async fn a_halted_relay_is_shown_with_the_event_and_the_fix(server: Server) {
@@ -200,10 +263,17 @@ async fn a_stopped_relay_is_reported_with_one_error_and_a_fix() {
         // The command prints a line about the slot, an error and a fix. The slot's line normally
         // goes to standard output, but with `--json` all three go to standard error.
         let is_json = arguments == ["--json"];
-        assert_eq!(stdout.is_empty(), is_json);
-        let [slot, error, fix] = Vec::from_iter(stdout.lines().chain(stderr.lines()))[..] else {
-            panic!("{stderr}")
+        let text = if is_json {
+            let document: Value = serde_json::from_str(&stdout).unwrap();
+            assert_eq!(document["state"], "unreachable");
+            assert_eq!(document["problems"][0]["severity"], "critical");
+            assert!(stderr.contains(document["reason"].as_str().unwrap()), "{document}");
+            stderr
+        } else {
+            assert!(!stdout.is_empty(), "{stderr}");
+            stdout + &stderr
         };
+        let [slot, error, fix] = Vec::from_iter(text.lines())[..] else { panic!("{text}") };
         assert!(slot.contains("of WAL retained"), "{slot}");
         assert!(
             error.starts_with(&format!("error: the relay at `{url}` is not running")),
