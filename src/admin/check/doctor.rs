@@ -37,7 +37,9 @@ use std::time::Duration;
 
 use super::with_timeout;
 use crate::postgres::client::Limits;
-use crate::postgres::preflight::{Context, due_time, finish_slot, login, partition_key, polling};
+use crate::postgres::preflight::{
+    Context, due_time, finish_slot, hypertable, login, partition_key, polling,
+};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::setup::subscribers;
 use crate::postgres::store::RelayView;
@@ -70,6 +72,7 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
     // This checks that the relay may set the status columns.
     run_check(&mut findings, "marks", polling::check_status_columns(context)).await;
     run_check(&mut findings, "partitioning", partition_key::check(context)).await;
+    run_check(&mut findings, "hypertables", hypertable::check(context)).await;
     run_check(
         &mut findings,
         "other slots",

@@ -9,6 +9,7 @@
 //!   stream.
 //! - `family` has the rules by which a publication covers a table, which also depend on the table's
 //!   ancestors and children.
+//! - `hypertable` recognizes TimescaleDB's tables, whose future children need publishing too.
 //! - `patterns` expands the configured name patterns into the tables that match them.
 //! - `stranger` identifies a streamed table that has outbox columns, but a name that is not
 //!   configured.
@@ -19,12 +20,14 @@
 //! streamed under its own name.
 
 mod family;
+mod hypertable;
 mod patterns;
 mod coverage;
 mod stranger;
 
 pub use coverage::{Coverage, coverage, missing_table_failure, renamed_table_fix};
 pub use family::Family;
+pub use hypertable::{UncoveredHypertable, is_hypertable};
 pub use patterns::{configured_tables, matching_tables, matching_tables_sql};
 pub use stranger::{StreamedTable, UnconfiguredTable, identify_unconfigured_table};
 

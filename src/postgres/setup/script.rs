@@ -15,7 +15,7 @@ use crate::postgres::jobs::retention::PARTITION_DAYS_AHEAD;
 use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{
-    TableName, comment, dollar_quote, fill_template, literal, qualified,
+    TableName, comment, dollar_quote, fill_template, literal, qualified, text_array,
 };
 use crate::postgres::source::poll::WakeupTrigger;
 use crate::postgres::store::format;
@@ -49,6 +49,25 @@ $pgoutbox$;
 const DEMAND_CHOICE_SQL: &str = "\
 RAISE EXCEPTION 'the outbox has rows that may be undelivered, so the relay has no position yet'
         USING HINT = 'Finish the setup as the role of the relay: `pgoutbox init --existing send` sends them, and `pgoutbox init --existing skip` does not.'";
+
+/// The body of a block that fails with `$hint$` if one of the tables `$tables$` is a TimescaleDB
+/// hypertable that meets `$condition$`. The inner statement is planned only if it is reached.
+const REFUSE_HYPERTABLE_SQL: &str = "\
+BEGIN
+    IF to_regclass('_timescaledb_catalog.hypertable') IS NOT NULL THEN
+        IF EXISTS (SELECT FROM _timescaledb_catalog.hypertable
+                   WHERE (schema_name::text, table_name::text) IN (SELECT * FROM unnest($tables$))
+                     AND $condition$) THEN
+            RAISE 'this script cannot finish the setup of a TimescaleDB hypertable' USING HINT = $hint$;
+        END IF;
+    END IF;
+END";
+
+/// Holds for a hypertable whose future chunks the publication `$publication$` does not cover.
+const LACKS_FUTURE_CHUNKS_SQL: &str = "\
+NOT EXISTS (SELECT FROM pg_publication AS own WHERE pubname = $publication$ AND (puballtables OR EXISTS (
+                         SELECT FROM pg_publication_namespace JOIN pg_namespace ON pg_namespace.oid = pnnspid
+                         WHERE pnpubid = own.oid AND nspname = associated_schema_name)))";
 
 /// PostgreSQL truncates longer identifiers.
 const MAX_IDENTIFIER_BYTES: usize = 63;
@@ -99,6 +118,11 @@ pub fn script(
     if source.mode == SourceMode::Table {
         return script + &polling_setup_sql(config, settings, options);
     }
+
+    let publication_name = literal(&source.publication);
+    let lacks_future_chunks = LACKS_FUTURE_CHUNKS_SQL.replace("$publication$", &publication_name);
+    let hint = "The relay would halt at each new chunk. `pgoutbox check` prints the fix.";
+    script.push_str(&refuse_hypertable_sql(source, &lacks_future_chunks, hint));
 
     // A copied slot needs the publication of its original, because a new one cannot decode its
     // backlog.
@@ -156,6 +180,23 @@ pub fn script(
         script.push_str(&format!("\nSET lock_timeout = '{seconds}s';\n{sql}"));
     }
     script
+}
+
+/// Returns a block that fails with `hint` if a table that is configured by name is a hypertable,
+/// and meets the SQL `condition`.
+fn refuse_hypertable_sql(source: &PostgresConfig, condition: &str, hint: &str) -> String {
+    let schemas = text_array(source.tables.iter().map(|table| &table.schema));
+    let names = text_array(source.tables.iter().map(|table| &table.table));
+    let body = fill_template(
+        REFUSE_HYPERTABLE_SQL,
+        &[
+            ("$tables$", &format!("{schemas}, {names}")),
+            ("$condition$", condition),
+            ("$hint$", &literal(hint)),
+        ],
+    );
+    let quote = dollar_quote(&body);
+    format!("DO {quote}\n{body}\n{quote};\n\n")
 }
 
 /// Fills in the placeholders of a `template` that registers the relay `name`.
@@ -245,8 +286,11 @@ fn polling_setup_sql(
         script.extend(source.tables.iter().map(|it| trigger.create_sql(&qualified(it)) + ";\n"));
     }
 
+    let hint =
+        "Run `pgoutbox init --url ADMIN`, which indexes its chunks without blocking writers.";
+    script.push_str(&refuse_hypertable_sql(source, "true", hint));
     script.push_str(
-        "\n-- Without these indexes, every poll scans the whole table. A transaction ID column \
+        "-- Without these indexes, every poll scans the whole table. A transaction ID column \
          other than `xid`,\n\
          -- or a status column, needs a different index, which `pgoutbox check` reports.\n",
     );

@@ -1,19 +1,22 @@
 //! Checks, before `init` changes anything, whether the design of an outbox table makes the relay
-//! send an event too early or twice.
+//! send an event too early or twice, or halt.
 
 use std::sync::Arc;
 
 use super::Init;
 use crate::config::SourceMode;
-use crate::postgres::preflight::{Context, due_time, partition_key};
+use crate::postgres::preflight::{Context, due_time, hypertable, partition_key};
+use crate::postgres::replication::slot;
 use crate::postgres::store::deployment;
 use crate::postgres::store::shards::members::Members;
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
 
 impl Init<'_> {
-    /// Fails if a table that is new to the relay has an ignored due time. For any other table, that
-    /// is only a warning, so that `init` can still maintain and repair a relay that is in use.
+    /// Fails if a table that is new to the relay has an ignored due time, or is a hypertable whose
+    /// future chunks are not published. For any other table, these are only warnings, so that
+    /// `init` can still maintain and repair a relay that is in use.
     pub(super) async fn check_table_design(
         &mut self,
         stored_shards: &Members,
@@ -30,12 +33,42 @@ impl Init<'_> {
         }
 
         if config.source.mode == SourceMode::Wal {
+            warnings.extend(self.refuse_new_hypertables().await?);
             warnings.extend(partition_key::check(&self.context).await?);
         }
         for warning in &warnings {
             self.warn(warning)?;
         }
         Ok(())
+    }
+
+    /// Fails if the relay would begin to stream a hypertable whose future chunks are not published.
+    /// Returns the findings about those that its slot already streams.
+    async fn refuse_new_hypertables(&self) -> Result<Vec<Finding>, Failure> {
+        let Context { config, session, .. } = self.context;
+        let errors = hypertable::errors_by_table(&self.context).await?;
+        if errors.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let has_slot = match &config.source.slot {
+            Some(name) => slot::describe(session, name).await?.is_some(),
+            None => false,
+        };
+        let view = self.context.view().await?;
+        let added_tables = view.as_ref().map(|view| self.undecided_added_tables(view));
+        let mut warnings = Vec::new();
+        for (name, error) in errors {
+            let is_streamed = match &added_tables {
+                Some(added) => has_slot && added.iter().all(|table| table.name != name),
+                None => false,
+            };
+            if !is_streamed {
+                return Err(error.to_failure());
+            }
+            warnings.push(error);
+        }
+        Ok(warnings)
     }
 
     /// Returns the tables in which an ignored due time is an error: those that this `init` is the

@@ -1,0 +1,36 @@
+//! Finds, for `init` and `check`, the TimescaleDB hypertables at whose next chunk a relay in WAL
+//! mode would halt.
+//!
+//! A relay's start does not check this, because it can deliver until that chunk exists.
+
+use super::Context;
+use crate::postgres::replication::publication::UncoveredHypertable;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+use crate::report::finding::Finding;
+
+/// Returns an error for each configured hypertable whose future chunks are not published.
+pub async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+    let errors = errors_by_table(context).await?;
+    Ok(errors.into_iter().map(|(_, error)| error).collect())
+}
+
+/// Like [`check`], but returns each error with its table.
+pub async fn errors_by_table(context: &Context<'_>) -> Result<Vec<(TableName, Finding)>, Failure> {
+    let source = &context.config.source;
+    let publication = &source.publication;
+    let mut errors = Vec::new();
+    for hypertable in UncoveredHypertable::all(context.session, publication).await? {
+        let name = &hypertable.name;
+        if source.table(&name.schema, &name.table).is_none() {
+            continue;
+        }
+        let message = format!(
+            "is a TimescaleDB hypertable, and publication `{publication}` would lack its future \
+             chunks, so the relay would halt at each new one"
+        );
+        let error = Finding::error(format!("table `{name}`"), message).fix(hypertable.fix(source));
+        errors.push((hypertable.name, error));
+    }
+    Ok(errors)
+}
