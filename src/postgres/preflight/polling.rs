@@ -275,7 +275,7 @@ async fn check_polling_index(
         return Ok(None);
     }
     let message = format!("has no index on `{}`: every poll scans the whole table", index.column);
-    Ok(Some(missing_index_warning(table, &index, message)))
+    Ok(Some(missing_index_warning(session, table, &index, message).await?))
 }
 
 /// Warns if polling by `status_column` sorts the rows by a creation time that has no index.
@@ -290,19 +290,24 @@ async fn check_time_index(
     }
     let time = table.sort_column().unwrap_or_default();
     let message = format!("has no index on `{time}`: every poll sorts the whole backlog");
-    Ok(Some(missing_index_warning(table, &index, message)))
+    Ok(Some(missing_index_warning(session, table, &index, message).await?))
 }
 
-fn missing_index_warning(table: &Table, index: &Index, message: String) -> Finding {
-    // A partitioned table does not support `CREATE INDEX CONCURRENTLY`, and a plain `CREATE INDEX`
-    // would block its writers. The fix therefore leaves its index to `init`.
-    let fix = match table.is_partitioned {
-        true => format!("`{INIT}`"),
-        false => {
-            format!("`CREATE INDEX CONCURRENTLY ON {} {}`", table.name.sql(), index.definition)
-        }
+async fn missing_index_warning(
+    session: &SqlSession,
+    table: &Table,
+    index: &Index,
+    message: String,
+) -> Result<Finding, Failure> {
+    // Neither a partitioned table nor a hypertable supports `CREATE INDEX CONCURRENTLY`, and a
+    // plain `CREATE INDEX` would block their writers. The fix therefore leaves their index to
+    // `init`.
+    let fix = if table.is_partitioned || publication::is_hypertable(session, &table.name).await? {
+        format!("`{INIT}`")
+    } else {
+        format!("`CREATE INDEX CONCURRENTLY ON {} {}`", table.name.sql(), index.definition())
     };
-    Finding::warning(table::subject(&table.config), message).fix(fix)
+    Ok(Finding::warning(table::subject(&table.config), message).fix(fix))
 }
 
 /// Checks the wakeup trigger, if it is installed: that it wakes the relay, and does not break

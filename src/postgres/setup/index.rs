@@ -2,6 +2,10 @@
 //!
 //! PostgreSQL cannot index a partitioned table concurrently. So the table gets an empty index, and
 //! each partition's index is built concurrently and attached to it. An interrupted build resumes.
+//!
+//! The same holds for a TimescaleDB hypertable and its chunks, except that nothing is attached.
+//! TimescaleDB's own `transaction_per_chunk` is not used, because it blocks the writers of a chunk
+//! for as long as it indexes that chunk.
 
 use std::time::Duration;
 
@@ -11,6 +15,7 @@ use super::TRIAL_COMMENT;
 use crate::postgres::client::{
     CANCELED, LIMIT_EXCEEDED, LOCK_NOT_AVAILABLE, Limits, Settings, SqlSession, connect,
 };
+use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::{Index, Table};
 use crate::primitives::advice::INIT;
@@ -64,6 +69,26 @@ SELECT next.index::regclass::text AS parent, next.oid::regclass::text AS table, 
           AND substring(pg_get_indexdef(indexrelid) FROM $2) = method LIMIT 1) AS unattached
 FROM next, substring(pg_get_indexdef(next.index) FROM $2) AS method";
 
+/// Returns each [`Chunk`] of the hypertable `$1`. The hypertable's newest valid index for the
+/// column `$2` is found as in [`NEWEST_INDEX_SQL`], and compared as in [`NEXT_PARTITION_SQL`] with
+/// the regular expression `$3`.
+const CHUNKS_SQL: &str = "\
+WITH newest AS MATERIALIZED (
+    SELECT substring(pg_get_indexdef(indexrelid) FROM $3) AS method
+    FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
+    WHERE indrelid = $1 AND indisvalid AND NOT indisunique
+      AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
+    ORDER BY indexrelid DESC LIMIT 1)
+SELECT chunk.oid::bigint AS oid, chunk.oid::regclass::text AS table,
+       has_schema_privilege(chunk.relnamespace, 'CREATE') AS may_create_index,
+       EXISTS (SELECT FROM newest WHERE NOT EXISTS (
+           SELECT FROM pg_index
+           WHERE indrelid = chunk.oid AND indisvalid AND substring(pg_get_indexdef(indexrelid) FROM $3) = method))
+           AS lacks_parent_index
+FROM pg_inherits JOIN pg_class AS chunk ON chunk.oid = inhrelid AND chunk.relkind = 'r'
+WHERE inhparent = $1
+ORDER BY chunk.oid DESC";
+
 /// Matches an index definition, and captures what follows the table's name, which may be quoted.
 const USING_CLAUSE_REGEX: &str =
     r#"^CREATE INDEX (?:"[^"]*"|[^" ])+ ON (?:ONLY )?(?:"[^"]*"|[^" ])+ (USING .*)$"#;
@@ -77,6 +102,18 @@ struct UnindexedPartition {
     is_partitioned: bool,
     /// A matching index that is not attached yet.
     unattached: Option<String>,
+}
+
+/// A chunk of a hypertable.
+#[derive(Deserialize)]
+struct Chunk {
+    oid: u32,
+    /// Its name, quoted for SQL.
+    table: String,
+    /// Whether the role has `CREATE` on its schema, which even the hypertable's owner may lack.
+    may_create_index: bool,
+    /// Whether the hypertable has an index for the wanted column that this chunk lacks.
+    lacks_parent_index: bool,
 }
 
 #[derive(Debug)]
@@ -115,11 +152,58 @@ impl IndexBuilder {
         Ok(Self { session, is_pooled, timeout })
     }
 
-    /// Builds `index` on `table` and all its partitions.
-    pub async fn build(&self, table: &Table, index: &Index) -> Result<(), Failure> {
-        if !table.is_partitioned {
-            return self.create(&table.name.sql(), index, table.is_partitioned).await;
+    /// Builds `index` on `table` and all its partitions or chunks. Returns the OIDs of the tables
+    /// that have got an index which must be dropped by its own name.
+    pub async fn build(&self, table: &Table, index: &Index) -> Result<Vec<u32>, Failure> {
+        if table.is_partitioned {
+            self.build_on_partitions(table, index).await?;
+        } else if publication::is_hypertable(&self.session, &table.name).await? {
+            return self.build_on_chunks(table, index).await;
+        } else {
+            self.create(&table.name.sql(), index, table.is_partitioned).await?;
         }
+        Ok(vec![table.oid])
+    }
+
+    /// Gives the hypertable an empty index, which TimescaleDB copies to each later chunk, and then
+    /// indexes the existing chunks. Returns the OIDs of the tables that it has indexed.
+    async fn build_on_chunks(&self, table: &Table, index: &Index) -> Result<Vec<u32>, Failure> {
+        let name = table.name.sql();
+        let mut chunks = self.chunks(table, index).await?;
+        if chunks.iter().any(|chunk| !chunk.may_create_index) {
+            let message = format!(
+                "{ERROR_CONTEXT}: this role may not index the chunks of hypertable `{}` concurrently",
+                table.name
+            );
+            return Err(Failure::fixable(message).fix(format!(
+                "run `{INIT} --url ADMIN` as a superuser; or, if the writers of each chunk may wait \
+                 while it is indexed, run `SET lock_timeout = '500ms'` and `CREATE INDEX ON {name} {}`, \
+                 and repeat this command",
+                index.definition_per_chunk()
+            )));
+        }
+
+        let mut indexed_oids = Vec::new();
+        let was_interrupted = chunks.iter().any(|chunk| chunk.lacks_parent_index);
+        if !was_interrupted {
+            self.create(&name, index, /* is_parent */ true).await?;
+            indexed_oids.push(table.oid);
+            chunks = self.chunks(table, index).await?;
+        }
+        for chunk in chunks.iter().filter(|chunk| chunk.lacks_parent_index) {
+            self.create(&chunk.table, index, /* is_parent */ false).await?;
+            indexed_oids.push(chunk.oid);
+        }
+        Ok(indexed_oids)
+    }
+
+    async fn chunks(&self, table: &Table, index: &Index) -> Result<Vec<Chunk>, Failure> {
+        self.session
+            .read(ERROR_CONTEXT, CHUNKS_SQL, &[&table.oid, &index.column, &USING_CLAUSE_REGEX])
+            .await
+    }
+
+    async fn build_on_partitions(&self, table: &Table, index: &Index) -> Result<(), Failure> {
         // If an interrupted build has left an incomplete index, that one is completed instead.
         if self.incomplete_index_oid(table, index).await?.is_none() {
             self.create(&table.name.sql(), index, table.is_partitioned).await?;
@@ -152,12 +236,12 @@ impl IndexBuilder {
         Ok(())
     }
 
-    /// Sets [`TRIAL_COMMENT`] on the index that [`Self::build`] has just built, so that `drop`
-    /// removes it with the trial.
-    pub async fn label_as_trial(&self, table: &Table, index: &Index) -> Result<(), Failure> {
+    /// Sets [`TRIAL_COMMENT`] on the index that [`Self::build`] has just built on the table
+    /// `table_oid`, so that `drop` removes it with the trial.
+    pub async fn label_as_trial(&self, table_oid: u32, index: &Index) -> Result<(), Failure> {
         let row = self
             .session
-            .query_one(ERROR_CONTEXT, NEWEST_INDEX_SQL, &[&table.oid, &index.column])
+            .query_one(ERROR_CONTEXT, NEWEST_INDEX_SQL, &[&table_oid, &index.column])
             .await?;
         let name: &str = row.get(0);
         let comment = format!("COMMENT ON INDEX {name} IS {}", literal(TRIAL_COMMENT));
@@ -176,16 +260,11 @@ impl IndexBuilder {
         Ok(row.map(|row| row.get(0)))
     }
 
-    /// Creates the index on the one relation with the quoted name `table`: empty if it is
-    /// partitioned, or else concurrently.
-    async fn create(
-        &self,
-        table: &str,
-        index: &Index,
-        is_partitioned: bool,
-    ) -> Result<(), Failure> {
-        let definition = format!("{table} {}", index.definition);
-        if is_partitioned {
+    /// Creates the index on the one relation with the quoted name `table`: empty if it is a parent,
+    /// whose rows are all in its partitions or chunks, or else concurrently.
+    async fn create(&self, table: &str, index: &Index, is_parent: bool) -> Result<(), Failure> {
+        let definition = format!("{table} {}", index.definition());
+        if is_parent {
             let create = format!("CREATE INDEX ON ONLY {definition}");
             return self.session.ddl(ERROR_CONTEXT, &create, self.timeout).await;
         }

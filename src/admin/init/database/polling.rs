@@ -142,21 +142,24 @@ impl Init<'_> {
     async fn build_index(&mut self, table: &Table, index: Index) -> Result<(), Failure> {
         let builder =
             IndexBuilder::connect(self.admin, APPLICATION_NAME, self.options.timeout).await?;
-        builder.build(table, &index).await?;
+        let indexed_oids = builder.build(table, &index).await?;
         // Record that a trial has created the index, so that `pgoutbox drop` removes it with the
         // trial.
         if self.context.config.source.trial.is_some() {
-            builder.label_as_trial(table, &index).await?;
+            for oid in indexed_oids {
+                builder.label_as_trial(oid, &index).await?;
+            }
         }
-        // The report omits `CONCURRENTLY` for a partitioned table, where PostgreSQL does not
-        // support it.
-        let concurrently = if table.is_partitioned { "" } else { " CONCURRENTLY" };
+        // The report omits `CONCURRENTLY` for the tables that do not support it.
+        let is_built_in_parts = table.is_partitioned
+            || publication::is_hypertable(self.context.session, &table.name).await?;
+        let concurrently = if is_built_in_parts { "" } else { " CONCURRENTLY" };
         self.report(
             "created",
             &format!(
                 "index: CREATE INDEX{concurrently} ON {} {}",
                 table.name.sql(),
-                index.definition
+                index.definition()
             ),
         )
     }

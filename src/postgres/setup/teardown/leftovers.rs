@@ -14,27 +14,30 @@ use serde::Deserialize;
 use super::privileges::Privileges;
 use super::relay_to_drop::RelayToDrop;
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::publication;
 use crate::postgres::setup::{TRIAL_COMMENT, live};
 use crate::postgres::store::StoredState;
 use crate::postgres::table::{Catalog, StatusColumn, Table};
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
 
-/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`. Such
-/// an index is not unique, and passes two tests:
+/// Lists the indexes of the tables `$1` that `init` may have built for one of the columns `$2`.
+/// Such an index is not unique, and passes two tests:
 ///
 /// 1. It is for one of the columns. A partial index must have the column in its predicate, whose
 ///    parse tree (`indpred`) refers to column number N as `:varattno N`. Any other index must start
 ///    with the column.
 /// 2. It has PostgreSQL's default name, `TABLE_COLUMNS_idx`. Only the suffix is checked if the
 ///    index has an expression, or if its name is over 60 bytes and so may be truncated.
+///
+/// A parent's indexes come last, because dropping one can drop those of its children.
 const INIT_INDEXES_SQL: &str = "\
 SELECT format('%I.%I', nspname, index.relname) AS name, obj_description(indexrelid, 'pg_class') AS comment
 FROM pg_index
 JOIN pg_class AS index ON index.oid = indexrelid
 JOIN pg_class AS outbox ON outbox.oid = indrelid
 JOIN pg_namespace AS schema ON schema.oid = index.relnamespace
-WHERE indrelid = $1 AND NOT indisunique AND index.relname ~ '_idx[0-9]*$'
+WHERE indrelid = ANY ($1::bigint[]::oid[]) AND NOT indisunique AND index.relname ~ '_idx[0-9]*$'
   AND EXISTS (SELECT FROM pg_attribute
               WHERE attrelid = indrelid AND attname::text = ANY ($2::text[])
                 AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0]))
@@ -43,7 +46,7 @@ WHERE indrelid = $1 AND NOT indisunique AND index.relname ~ '_idx[0-9]*$'
            SELECT outbox.relname || '_' || string_agg(attname, '_' ORDER BY place)
            FROM unnest(indkey::int2[]) WITH ORDINALITY AS key (number, place)
            JOIN pg_attribute ON attrelid = indrelid AND attnum = number))
-ORDER BY 1";
+ORDER BY outbox.relhassubclass, 1";
 
 /// Puts a statement on its own indented line below the text of a step, so that it is easy to copy.
 const STATEMENT_LINE_BREAK: &str = "\n           ";
@@ -128,10 +131,17 @@ impl LeftoverSearch<'_> {
         columns.extend(table.order_column.clone());
         columns.extend(table.sorting_time().map(|time| time.name().to_owned()));
 
+        // The indexes that `init` builds on a hypertable's chunks may outlast that of the
+        // hypertable.
+        let is_hypertable = publication::is_hypertable(self.session, &table.name).await?;
+        let oids: Vec<i64> = match is_hypertable {
+            true => table.member_oids.iter().copied().map(i64::from).collect(),
+            false => vec![i64::from(table.oid)],
+        };
         let found: Vec<FoundIndex> =
-            self.session.read("listing indexes", INIT_INDEXES_SQL, &[&table.oid, &columns]).await?;
-        // PostgreSQL cannot drop the index of a partitioned table concurrently.
-        let (caution, command) = match table.is_partitioned {
+            self.session.read("listing indexes", INIT_INDEXES_SQL, &[&oids, &columns]).await?;
+        // The index of a partitioned table or a hypertable cannot be dropped concurrently.
+        let (caution, command) = match table.is_partitioned || is_hypertable {
             true => (", which locks the table", "SET lock_timeout = '500ms'; DROP INDEX"),
             false => ("", "DROP INDEX CONCURRENTLY"),
         };
