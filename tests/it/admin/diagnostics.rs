@@ -23,6 +23,7 @@ in_fast_suite!(a_healthy_kafka_setup_has_no_warnings, a_healthy_rabbitmq_setup_h
 mod created_objects;
 mod due_time;
 mod failover;
+mod hypertable;
 mod kafka;
 mod local_time;
 mod large_object;
