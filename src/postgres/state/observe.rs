@@ -254,6 +254,14 @@ impl State {
                 self.pin(table.oid, Repair::Backfill, reason);
             }
         }
+        // Events that are parked without an ID or payload cannot stand in for their rows. The pin
+        // keeps those rows unprocessed, so that they are neither marked nor deleted.
+        if self.checkpoint.source == Source::Slot
+            && self.pin_of(table.oid).is_none()
+            && table.resolver.lacks_required_column()
+        {
+            self.pin(table.oid, Repair::Backfill, "it has lacked its ID or payload column");
+        }
 
         let last_round_xmax = self.checkpoint.progress.snapshot.xmax;
         self.edit_entry(table.oid, |entry| {

@@ -35,6 +35,9 @@ pub enum TablePlan<'a> {
     Gated(BackfillObstacle),
     /// The table's events are parked under the table-wide key, because an automatic backfill would
     /// be unsafe. The pin is removed as under [`Self::Watch`], or by a requested backfill.
+    ///
+    /// A table of a pattern is also held while it has never had its ID or payload. It is then
+    /// backfilled like any other.
     Held(BackfillObstacle),
     /// The table keeps streaming, and is not backfilled automatically. The relay compares its
     /// unprocessed rows with the streamed ones, and removes the pin if the slot has missed none.
@@ -124,6 +127,13 @@ impl State {
             };
         }
         if let Some(obstacle) = obstacle {
+            // The gate would stop the other tables of the pattern until someone supplies the
+            // column.
+            if matches!(obstacle, BackfillObstacle::Columns(_))
+                && table.resolver.lacks_required_column()
+            {
+                return TablePlan::Held(obstacle);
+            }
             // Gate the table only if a backfill can follow, because the gate stops the whole
             // stream.
             let expects_backfill = match obstacle {

@@ -403,8 +403,10 @@ impl Catalog {
         let mut readable = Vec::new();
         for table in tables {
             // A table that a migration has put on hold does have events, so it must not be left
-            // out.
-            if let Some(hold) = &table.shape.bindings.hold {
+            // out. One that has never had an ID or payload has none.
+            if let Some(hold) = &table.shape.bindings.hold
+                && !table.resolver.lacks_required_column()
+            {
                 return Err(hold_failure(hold));
             }
             match table.check_shape() {

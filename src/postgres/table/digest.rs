@@ -9,7 +9,7 @@ use std::collections::hash_map::Entry;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::page::MAX_KEPT_VALUE_BYTES;
-use crate::outbox::{OutboxEvent, RoleSource, Shape, Value};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Value};
 
 /// A multiset of digests, which maps each to its number of occurrences. Digests are never
 /// persisted.
@@ -57,10 +57,14 @@ impl FromIterator<u64> for Digests {
 
 /// Returns the indexes of the columns in a digest: those with a role, and the creation time. The
 /// other columns are left out, because they may be updated, added or omitted from the publication.
+///
+/// A row without an ID contributes all its columns, because its roles may not tell it from another.
 pub fn digest_columns(shape: &Shape) -> impl Iterator<Item = usize> {
     let column =
         |role: &RoleSource| if let RoleSource::Column(index) = role { Some(*index) } else { None };
-    shape.roles.iter().filter_map(column).chain(shape.created_at)
+    let lacks_id = *shape.role(Role::Id) == RoleSource::Missing;
+    let instead_of_id = (0..shape.columns.len()).filter(move |_| lacks_id);
+    shape.roles.iter().filter_map(column).chain(shape.created_at).chain(instead_of_id)
 }
 
 /// Hashes the name of the event's table and the values of its [`digest_columns`].

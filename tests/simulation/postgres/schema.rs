@@ -207,8 +207,19 @@ fn build_table(
 
     let config = Settings { lists_new_name: is_renamed, ..Settings::default() }.config();
     let mut catalog = Catalog::of([]);
-    catalog.add(config.source.postgres().unwrap(), &description.to_string()).unwrap();
-    let table = catalog.tables.into_values().next().unwrap();
+    let mut source = config.source.postgres().unwrap().clone();
+    let is_tenant = id == TableId::Tenant;
+    // The model's tables lose a column that they have had, but this description has no history. As
+    // a table of a pattern, the tenant would count as never having had it.
+    if is_tenant && lacks_column {
+        let entry = source.table("public", &id.name(is_renamed));
+        source.tables.extend(entry);
+    }
+    catalog.add(&source, &description.to_string()).unwrap();
+    let mut table = catalog.tables.into_values().next().unwrap();
+    if is_tenant {
+        Arc::make_mut(&mut table).is_named = false;
+    }
     // The production code must agree with the model on whether a required column is missing, and
     // whether there is an order column.
     assert_eq!(

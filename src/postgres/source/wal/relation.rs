@@ -117,9 +117,12 @@ impl Relations {
 
     /// Stores the shape of a relation that was [`TableKind::Unresolved`].
     pub(super) fn set_shape(&mut self, id: u32, config: &TableConfig, shape: Arc<Shape>) {
+        // The core parks rows with a column hold. One table of a pattern must not halt the others,
+        // so its rows are parked even without an ID or payload.
+        let waits_alone = config.pattern.is_some() && shape.bindings.hold.is_some();
         let kind = match shape.check_required_roles(config) {
-            Ok(()) => TableKind::Outbox(shape),
-            Err(failure) => TableKind::Unusable(failure),
+            Err(failure) if !waits_alone => TableKind::Unusable(failure),
+            _ => TableKind::Outbox(shape),
         };
         self.kinds.insert(id, kind);
     }

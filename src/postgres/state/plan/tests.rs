@@ -92,6 +92,8 @@ fn a_table_is_held_until_its_first_obstacle_is_removed() {
     assert_plan(&[Columnless], "Gated(Columns");
     assert_plan(&[Unordered, Unpublished], "Gated(Unpublished)");
     assert_plan(&[Unordered, Columnless], "Gated(Columns");
+    // One table of a pattern must not stop the others.
+    assert_plan(&[Columnless, MatchesPattern], "Held(Columns");
     assert_plan(&[Columnless, Requested, HasExtent], "Gated(Columns");
 }
 

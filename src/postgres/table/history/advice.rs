@@ -7,6 +7,7 @@ use super::used::{Purpose, UsedName};
 use crate::config::{FormerColumns, TableConfig};
 use crate::outbox::ColumnHold;
 use crate::postgres::replication::quote::TableName;
+use crate::primitives::advice::PARKED_SKIP;
 use crate::primitives::failure::Failure;
 
 const CHANGED_KEY_WARNING: &str = " (events whose key has changed are not kept in order)";
@@ -35,13 +36,17 @@ impl ColumnProblem<'_> {
     }
 }
 
-/// Describes the first of `problems`, and proposes a setting that resolves all of them. Returns
-/// `None` if there are none.
+/// Describes one of `problems`, and proposes a setting that resolves all of them. That is an absent
+/// ID or payload, or else the first problem. Returns `None` if there are none.
 pub(super) fn hold(
     config: &TableConfig,
     problems: &[(&UsedName, ColumnProblem<'_>)],
 ) -> Option<ColumnHold> {
-    let (UsedName { name, purpose, is_in_key, .. }, problem) = problems.first()?;
+    let absent_required = problems
+        .iter()
+        .find(|(used, problem)| used.purpose == Purpose::Required && problem.is_absent_column());
+    let (UsedName { name, purpose, is_in_key, .. }, problem) =
+        absent_required.or(problems.first())?;
     let table = TableName::from(config);
     let mut proposal = config.former_columns.clone();
     let mut assumptions = String::new();
@@ -86,6 +91,9 @@ pub(super) fn hold(
         | ColumnProblem::Unknown { predecessor: Some(old) } => {
             format!("if `{name}` replaces `{old}`, {apply}{or_null}")
         }
+        ColumnProblem::Unknown { predecessor: None } if *purpose == Purpose::Required => {
+            supply_required_column(config, name)
+        }
         ColumnProblem::Unknown { predecessor: None } => add_columns(&table, problems, &apply),
         ColumnProblem::Ambiguous { other_name, .. } => format!(
             "if each row has this value in the column that was then called `{name}`, {apply}; if it is now in `{other_name}`, \
@@ -109,6 +117,22 @@ pub(super) fn hold(
         fix
     };
     Some(ColumnHold { column: format!("{table}.{name}"), message, fix })
+}
+
+/// Returns the instructions for a table that has never had the ID or payload column `name`.
+///
+/// Such a table is pinned, so its rows are read again once it has the column. The events that were
+/// parked without the value would keep those rows waiting.
+fn supply_required_column(config: &TableConfig, name: &str) -> String {
+    let table = TableName::from(config).to_string();
+    format!(
+        "if another column has this value, add `{}: OLD` with that column's name to `former_columns` in {}, and reload the relay; \
+         otherwise first skip any parked events of the table with `{}`, and then add `{name}` with a value in every row, \
+         after which the rows that are still in the table are sent",
+        yaml_name(name),
+        tables_entry(config),
+        PARKED_SKIP.with_args(["--table", table.as_str(), "--reason", "incomplete"])
+    )
 }
 
 /// Returns the instruction to add the columns that `table` has never had. `accept_null` is the

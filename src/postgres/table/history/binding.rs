@@ -141,6 +141,14 @@ impl ColumnResolver {
         !problems.is_empty() && problems.iter().all(|(_, problem)| problem.is_absent_column())
     }
 
+    /// Whether the ID or the payload is an [absent](Self::absent_names) column, so that no query
+    /// can read events from the table.
+    pub fn lacks_required_column(&self) -> bool {
+        let mut problems = self.current_problems().into_iter();
+        problems
+            .any(|(used, problem)| used.purpose == Purpose::Required && problem.is_absent_column())
+    }
+
     fn current_problems(&self) -> Vec<(&UsedName, ColumnProblem<'_>)> {
         let row = self.current_row();
         self.problems(&row, &self.bind_all(&row))
@@ -415,8 +423,8 @@ impl ColumnResolver {
 
     /// Handles a name that has never had a column in this table. That is usually an optional
     /// header, or a typo that prevents the start. However, a relay can run while one table of a
-    /// pattern lacks a column that the key or a route needs. That table's events must not be sent
-    /// without it.
+    /// pattern lacks its ID, its payload, or a column that the key or a route needs. That table's
+    /// events must not be sent without it.
     fn unknown_name_problem<'a>(
         &self,
         row: &NumberedRow<'a>,
@@ -426,9 +434,13 @@ impl ColumnResolver {
         // If a row lacks the column that is configured for a role, routing falls back to a column
         // that is named like the role.
         let has_fallback = used.role.is_some_and(|role| row.index_of_name(role.name()).is_some());
-        let is_needed = used.purpose == Purpose::OrderingKey
-            || (used.purpose == Purpose::Content && used.is_named);
-        if !self.matches_pattern || !is_needed || has_fallback {
+        let is_needed = match used.purpose {
+            Purpose::Required => true,
+            Purpose::OrderingKey => !has_fallback,
+            Purpose::Content => used.is_named && !has_fallback,
+            Purpose::Auxiliary | Purpose::Alternative => false,
+        };
+        if !self.matches_pattern || !is_needed {
             return None;
         }
         let missing = MissingColumn { purpose: used.purpose, origin: Origin::NeverExisted };

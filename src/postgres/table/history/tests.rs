@@ -696,3 +696,33 @@ fn a_tenant_that_has_not_got_the_new_key_column_yet_is_held_until_former_columns
     assert_eq!(shape.bindings.hold, None);
     assert_eq!(shape.column_index("job_id"), Some(1));
 }
+
+#[test]
+fn a_tenant_that_has_never_had_a_payload_is_held_until_former_columns_names_its_column() {
+    let resolver = |entry: &str| {
+        let yaml = format!("source: {{postgres: {{url: x, tables: [{{{entry}}}]}}}}");
+        let config = Config::parse(&yaml, /* file */ None, &|_: &str| None).unwrap();
+        let source = config.source.postgres().unwrap();
+        let columns = ["id", "aggregate_type", "aggregate_id", "body"]
+            .map(|name| Column { name: name.to_owned(), type_oid: types::TEXT });
+        let current = CurrentColumns {
+            by_number: (1..).zip(columns).collect(),
+            last_number: 4,
+            ..CurrentColumns::default()
+        };
+        let table = source.table("tenant", "outbox").unwrap();
+        ColumnResolver::new(source, table, current, &ColumnHistory::default())
+    };
+
+    let tenant = resolver("table: '*.outbox'");
+    assert!(tenant.lacks_required_column());
+    let hold = tenant.current_shape().bindings.hold.unwrap();
+    assert!(hold.fix.contains("add `payload: OLD`"), "{}", hold.fix);
+
+    let fixed = resolver("table: '*.outbox', former_columns: {payload: body}");
+    assert!(!fixed.lacks_required_column());
+    assert_eq!(fixed.current_shape().bindings.hold, None);
+
+    // For a table that is configured by name, the missing column is a mistake in the configuration.
+    assert!(!resolver("table: tenant.outbox").lacks_required_column());
+}
