@@ -16,7 +16,7 @@
 //! | `login` | Tests the replication login, for `check` and before a reload |
 //! | `finish_slot` | Checks that the slot's remaining events can be delivered before a switch to polling |
 //! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
-//! | `isolation` | Decides whether a fault concerns only one table of a pattern, so that a relay in WAL mode can start |
+//! | `isolation` | Decides whether a fault concerns only one of several tables, so that a relay in WAL mode can start |
 //! | `large_object` | Refuses payload columns that only refer to large objects |
 //! | `due_time` | Finds, for `init` and `check`, ignored columns that say when a row is due |
 //! | `partition_key` | Warns, for `init` and `check`, of a table that is partitioned by its status |
@@ -134,9 +134,7 @@ impl Preflight {
     /// `init` and the fix that publishes a table include them.
     pub fn first_error(&self) -> Option<Failure> {
         let errors = self.findings.iter().filter(|it| it.severity == Level::Error);
-        let is_missing_grant =
-            |error: &&Finding| error.fix.as_ref().is_some_and(|fix| fix.starts_with("`GRANT "));
-        errors.min_by_key(is_missing_grant).map(Finding::to_failure)
+        errors.min_by_key(|error| is_missing_grant(error)).map(Finding::to_failure)
     }
 
     /// Loads the stored pauses into `pauses`, using the SQL `session` of the checks. The relay must
@@ -232,6 +230,9 @@ impl Preflight {
         if let Some(name) = &context.config.source.slot {
             slot::check(context, name, self).await?;
         }
+        if purpose == PreflightPurpose::Start {
+            isolation::tolerate_isolated_errors(source, self);
+        }
         self.findings
             .extend(server::check_replication_settings(context, self.slot.as_ref()).await?);
         self.check_columns(context, purpose).await?;
@@ -306,6 +307,10 @@ impl Preflight {
         }
         Ok(())
     }
+}
+
+fn is_missing_grant(finding: &Finding) -> bool {
+    finding.fix.as_ref().is_some_and(|fix| fix.starts_with("`GRANT "))
 }
 
 /// Runs all checks on a new SQL session. Returns their results, and the session for further checks

@@ -1,10 +1,16 @@
-//! Tells a fault of one table of a pattern from a mistake in the configuration or the setup.
+//! Tells a fault of one table from a mistake in the configuration or the setup.
 //!
 //! A fault is *isolated* if another table shows that the configuration can work. It then concerns
 //! one tenant, and must not keep the relay from serving the others.
 
+use std::collections::{HashMap, HashSet};
+
 use super::table::subject;
+use super::{Preflight, is_missing_grant};
+use crate::config::PostgresConfig;
 use crate::outbox::{Role, RoleSource, Shape};
+use crate::postgres::state::TablePlan;
+use crate::postgres::store::RelayView;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
@@ -21,23 +27,81 @@ pub(super) fn check_configured_columns(
     table: &Table,
     shape: &Shape,
 ) -> Result<Option<Finding>, Failure> {
-    let Err(error) = router.check_columns(shape) else { return Ok(None) };
-    let failure = Failure::from(error);
     let mut tables = catalog.tables.values();
 
     if let Some(hold) = &shape.bindings.hold {
         let is_typo = |name: &&str| !tables.clone().any(|it| has_had_column(it, name));
         if table.resolver.absent_names().iter().any(is_typo) {
-            return Err(hold.explain(failure));
+            // Both errors suggest a similar name, which the hold does not.
+            if table.resolver.lacks_required_column() {
+                Shape::resolve(&table.config, shape.columns.clone())?;
+            }
+            router.check_columns(shape).map_err(|error| hold.explain(error.into()))?;
         }
         return Ok(None);
     }
 
+    let Err(error) = router.check_columns(shape) else { return Ok(None) };
+    let failure = Failure::from(error);
     if table.is_named || !tables.any(|it| router.check_columns(&it.shape).is_ok()) {
         return Err(failure);
     }
     let finding = Finding::from_failure(subject(&table.config), &failure);
     Ok(Some(Finding { severity: Level::Warning, ..finding }))
+}
+
+/// Turns the errors about a table's publication or grants into warnings, if a running relay would
+/// have survived them and has another table to serve. The session then treats the table as if the
+/// fault had begun while it ran: it pins the table, and confirms nothing until it is published.
+///
+/// That needs stored state which already lists the table's name or pattern. For a table that is new
+/// to the configuration, the fault is a mistake in the setup.
+pub(super) fn tolerate_isolated_errors(source: &PostgresConfig, preflight: &mut Preflight) {
+    let Preflight { findings, coverage: Some(coverage), view: Some(view), .. } = preflight else {
+        return;
+    };
+    let RelayView { stored, state, catalog, .. } = &*view;
+    let Some(stored_state) = stored.current_state() else { return };
+    let is_error = |finding: &Finding| finding.severity == Level::Error;
+    if !findings.iter().any(is_error) {
+        return;
+    }
+
+    // A finding about an inheritance child concerns the table that it inherits from.
+    let mut tables_by_subject: HashMap<String, &Table> = HashMap::new();
+    for table in catalog.tables.values() {
+        tables_by_subject.insert(subject(&table.config), table);
+    }
+    for (child, root) in &coverage.partitions {
+        if let Some(&table) = tables_by_subject.get(&format!("table `{root}`")) {
+            tables_by_subject.insert(format!("table `{child}`"), table);
+        }
+    }
+    let table_of = |finding: &Finding| tables_by_subject.get(&finding.subject).copied();
+
+    let errors = findings.iter().filter(|finding| is_error(finding));
+    let faulty_oids: HashSet<u32> = errors.filter_map(table_of).map(|table| table.oid).collect();
+    if catalog.tables.keys().all(|oid| faulty_oids.contains(oid)) {
+        return;
+    }
+
+    let omissions: Vec<Finding> =
+        coverage.omissions.iter().map(Finding::from_failure_with_leading_subject).collect();
+    for finding in findings.iter_mut().filter(|finding| is_error(finding)) {
+        let Some(table) = table_of(finding) else { continue };
+        // A table has no `fingerprint` while it is unpublished. One that is published without a
+        // column must be gated, or its events would be sent without that value.
+        let is_gated = matches!(
+            state.plan_for(source, catalog, table),
+            TablePlan::Survey | TablePlan::Gated(_)
+        );
+        let is_handled_omission =
+            omissions.contains(finding) && (table.fingerprint.is_none() || is_gated);
+        let is_known = stored_state.registry.matches(&table.name);
+        if is_known && (is_handled_omission || is_missing_grant(finding)) {
+            finding.severity = Level::Warning;
+        }
+    }
 }
 
 /// Whether `table` has ever had a column for the configured `name`, which may be that of a role.

@@ -26,7 +26,8 @@ pub enum PreflightPurpose {
     /// error.
     Validate,
     /// A relay is starting. A missing column is only a warning, because older rows in the WAL may
-    /// still have it. The first row without it cannot be delivered.
+    /// still have it. The first row without it cannot be delivered. A fault that a running relay
+    /// survives, such as one unpublished table among several, is a warning too.
     Start,
 }
 

@@ -215,7 +215,8 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.deploy_config_to_all()
 }
 
-pub fn add_tenant(walk: &mut Walk, _: usize) -> Result<bool> {
+/// Adds a tenant. Sometimes a relay then restarts, perhaps while the tenant is still unpublished.
+pub fn add_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(existing) = walk.pick_table(Table::is_tenant) else { return Ok(false) };
     if walk.tables.len() >= MAX_TABLES {
         return Ok(false);
@@ -223,7 +224,12 @@ pub fn add_tenant(walk: &mut Walk, _: usize) -> Result<bool> {
 
     let is_tenant = true;
     let table = walk.create_table(is_tenant, walk.tables[existing].shape)?;
-    walk.publish_at_random_time(table, &walk.tables[table].name.clone(), Exposure::Gap)
+    walk.publish_at_random_time(table, &walk.tables[table].name.clone(), Exposure::Gap)?;
+    if walk.rng.random_bool(0.3) {
+        walk.restart(relay)?;
+        walk.write_to(Some(existing), Kind::Plain, 2)?;
+    }
+    Ok(true)
 }
 
 pub fn lock_table(walk: &mut Walk, _: usize) -> Result<bool> {

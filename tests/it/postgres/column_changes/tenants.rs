@@ -3,9 +3,12 @@
 //!
 //! Tenant `a` is always complete, and has the column `region`, which the routes use.
 
+use std::time::Instant;
+
 use serde_json::{Value, json};
 
-use crate::support::{Database, Relay, Server, Settings, code_spans, wait_until};
+use crate::admin::setup::check;
+use crate::support::{Database, Relay, Server, Settings, code_spans, run_parked_ok, wait_until};
 
 on_postgres!(
     a_streamed_tenant_without_a_header_column_waits_alone,
@@ -14,6 +17,11 @@ on_postgres!(
     a_column_that_no_streamed_tenant_has_prevents_the_start,
     a_column_that_no_polled_tenant_has_is_a_warning,
     a_timestamp_column_of_the_wrong_type_does_not_prevent_a_restart,
+    streamed_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
+    polled_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
+    rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have_one,
+    an_only_tenant_that_is_unpublished_prevents_the_start,
+    an_only_tenant_without_a_payload_prevents_the_start,
 );
 
 struct Tenants {
@@ -182,4 +190,141 @@ async fn a_timestamp_column_of_the_wrong_type_does_not_prevent_a_restart(server:
     let mut relay = Relay::start(&tenants.settings);
     relay.wait_for_log(&["WARN", "column `sent_at` of table `public.tenant_b`"]).await;
     tenants.deliver(&relay, "a1").await;
+}
+
+async fn streamed_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind(
+    server: Server,
+) {
+    assert_restart_serves_other_tenants(server, "wal").await;
+}
+
+async fn polled_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind(
+    server: Server,
+) {
+    assert_restart_serves_other_tenants(server, "table").await;
+}
+
+/// Tenant `b` lacks a header's column, `i` its ID and `p` its payload. Tenant `u` is not published,
+/// which is no fault for a polling relay.
+async fn assert_restart_serves_other_tenants(server: Server, mode: &str) {
+    let is_streamed = mode == "wal";
+    let routes = json!([{"topic": "events", "headers": {"area": "${region}"}}]);
+    let tenants = Tenants::new(server, mode, routes).await;
+    let publish = |tenant| if is_streamed { tenants.publish_sql(tenant) } else { String::new() };
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    tenants.run(&(tenants.create_sql("b", "") + &publish("b"))).await;
+    tenants.run(&insert_sql("b1")).await;
+    tenants.deliver(&relay, "a1").await;
+    assert!(relay.terminate().await.success());
+
+    let create = |tenant| tenants.create_sql(tenant, ", region text");
+    tenants.run(&(create("i").replace("(id ", "(event_id ") + &publish("i"))).await;
+    tenants.run(&(create("p").replace("payload", "body") + &publish("p"))).await;
+    tenants.run(&create("u")).await;
+    tenants.run(&["i1", "p1", "u1", "b2", "i2", "p2", "u2"].map(insert_sql).concat()).await;
+    let after_broken_rows = tenants.database.wal_end().await;
+
+    let began = Instant::now();
+    let mut relay = Relay::start(&tenants.settings);
+    tenants.deliver(&relay, "a2").await;
+    eprintln!(
+        "in mode `{mode}`, the other tenant's event took {:?} from the start",
+        began.elapsed()
+    );
+
+    relay.reload(&tenants.settings.clone().with("monitor.interval", "300ms"));
+    relay.wait_for_log(&["configuration reloaded"]).await;
+    tenants.deliver(&relay, "a3").await;
+    assert_eq!(['b', 'i', 'p'].map(|tenant| printed_ids(&relay, tenant)).concat(), [""; 0]);
+    let errors = check(&tenants.settings).await.findings("error").concat();
+    for table in ["tenant_b", "tenant_i", "tenant_p"] {
+        assert!(errors.contains(table), "{errors}");
+    }
+
+    if is_streamed {
+        assert!(errors.contains("tenant_u"), "{errors}");
+        let reports_gap = |status: &Value| status["reason"].to_string().contains("tenant_u");
+        let status = relay.wait_status("the publication's gap", reports_gap).await;
+        assert!(tenants.database.confirmed().await.unwrap() < after_broken_rows);
+        tenants.run(&code_spans(status["fix"].as_str().unwrap())[0]).await;
+    }
+    tenants.deliver(&relay, "u3").await;
+    assert_eq!(printed_ids(&relay, 'u'), ["u1", "u2", "u3"]);
+
+    tenants.run("ALTER TABLE tenant_b ADD region text").await;
+    tenants.deliver(&relay, "b3").await;
+    assert_eq!(printed_ids(&relay, 'b'), ["b1", "b2", "b3"]);
+
+    let former_columns = json!({"id": "event_id", "payload": "body"});
+    let path = "source.postgres.tables.0.former_columns";
+    relay.reload(&tenants.settings.clone().with(path, former_columns));
+    for tenant in ['i', 'p'] {
+        let ids = [1, 2, 3].map(|number| format!("{tenant}{number}"));
+        wait_for_event(&relay, &ids[1]).await;
+        tenants.deliver(&relay, &ids[2]).await;
+        assert_eq!(printed_ids(&relay, tenant), ids);
+    }
+}
+
+async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have_one(
+    server: Server,
+) {
+    let mut tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    tenants.settings = tenants.settings.with("source.postgres.tables.0.mark", "processed_at");
+    tenants.run("ALTER TABLE tenant_a ADD processed_at timestamptz").await;
+    for (tenant, column) in [("i", "id"), ("p", "payload")] {
+        let create = tenants.create_sql(tenant, ", processed_at timestamptz");
+        tenants.run(&format!("{create} ALTER TABLE tenant_{tenant} DROP {column}")).await;
+    }
+    // This publishes both tables, as `run --init` would.
+    Relay::init(&tenants.settings, &tenants.database.admin_url());
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    tenants
+        .run(
+            "INSERT INTO tenant_i VALUES ('order', 'k', '{}'), ('order', 'k', '{}');
+             INSERT INTO tenant_p VALUES ('p1', 'order', 'k'), ('p2', 'order', 'k')",
+        )
+        .await;
+    tenants.deliver(&relay, "a1").await;
+    tenants.database.wait_confirmed(tenants.database.wal_end().await).await;
+    let first_marked = async |table: &str| {
+        let sql = format!("SELECT min(seq)::text FROM {table} WHERE processed_at IS NOT NULL");
+        tenants.database.sql().value(&sql).await
+    };
+    wait_until("a marked row", async || first_marked("tenant_a").await).await;
+
+    let add_id = "ALTER TABLE tenant_i ADD id text; UPDATE tenant_i SET id = 'i' || seq";
+    let add_payload = "ALTER TABLE tenant_p ADD payload jsonb DEFAULT '{}'";
+    for (tenant, add_column) in [('i', add_id), ('p', add_payload)] {
+        let table = format!("public.tenant_{tenant}");
+        assert_eq!(first_marked(&table).await, None);
+        let skip = format!("--table {table} --reason incomplete`");
+        relay.wait_status("the fix", |status| status.to_string().contains(&skip)).await;
+        run_parked_ok(&tenants.settings, &["skip", "--table", &table, "--reason", "incomplete"]);
+        tenants.run(add_column).await;
+
+        let ids = [1, 2].map(|number| format!("{tenant}{number}"));
+        wait_for_event(&relay, &ids[1]).await;
+        assert_eq!(printed_ids(&relay, tenant), ids);
+    }
+}
+
+async fn an_only_tenant_that_is_unpublished_prevents_the_start(server: Server) {
+    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    tenants.run(&tenants.publish_sql("a").replace("ADD", "DROP")).await;
+    assert_start_fails(&tenants, "is not in publication").await;
+}
+
+async fn an_only_tenant_without_a_payload_prevents_the_start(server: Server) {
+    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    let create = tenants.create_sql("p", "").replace("payload", "pay_load");
+    tenants.run(&format!("DROP TABLE tenant_a; {create} {}", tenants.publish_sql("p"))).await;
+    assert_start_fails(&tenants, "has no column `payload` for the role").await;
+}
+
+async fn assert_start_fails(tenants: &Tenants, error: &str) {
+    let mut relay = Relay::start(&tenants.settings);
+    assert!(!relay.wait_exit().await.success());
+    let log = relay.whole_log();
+    assert!(log.contains(error), "{log}");
 }

@@ -44,13 +44,16 @@ impl<'a, 'h> Session<'a, 'h> {
     ) -> Option<Self> {
         let settings = world.settings;
         let tables = &world.server.data.tables;
-        // Streaming needs a publication that covers all tables. Polling only needs the configured
-        // names and the required columns to exist. `Orders` is the only table whose
-        // configured name can become outdated.
+        let mut with_published_tenant = *tables;
+        with_published_tenant[TableId::Tenant as usize].published_by = Some(0);
+        // Streaming needs a publication that covers all tables but the tenant. Polling only needs
+        // the configured names and the required columns to exist. `Orders` is the only
+        // table whose configured name can become outdated.
         let is_readable = settings
             .includes_table(TableId::Orders, tables[TableId::Orders as usize])
             && tables.iter().all(|table| !table.lacks_column);
-        let passes_preflight = settings.is_covered(tables) || (settings.polls && is_readable);
+        let passes_preflight =
+            settings.is_covered(&with_published_tenant) || (settings.polls && is_readable);
         if !passes_preflight || tables[TableId::Orders as usize].lacks_grant {
             return None;
         }
