@@ -41,6 +41,7 @@
 
 #[cfg(test)]
 mod pasted;
+mod losses;
 pub mod kafka;
 pub mod mailbox;
 pub mod null;
@@ -68,7 +69,8 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::RoutedEvent;
 pub use broker_wait::BrokerWait;
 pub use fault::SinkFault;
-pub use kafka::{ClusterIdentity, TopicLosses};
+pub use kafka::ClusterIdentity;
+pub use losses::TopicLosses;
 pub use mailbox::Mailbox;
 
 /// The error code of a message that RabbitMQ returned because no queue is bound for it. The failure
@@ -269,6 +271,8 @@ pub struct SinkDiagnostics {
     pub repartitioned_topics: Vec<String>,
     /// The topics that were recently recreated or truncated, and so have lost records.
     pub recreated_topics: Vec<String>,
+    /// The exchanges that were recently deleted while in use, and so have lost their bindings.
+    pub recreated_exchanges: Vec<String>,
     pub test_start: TestStartDetails,
 }
 

@@ -71,7 +71,7 @@ fn status() -> StatusSnapshot {
         "pgoutput": {"protocol": 1, "fallbacks": 1},
         "sinks": [{
             "blocked": blocked, "open_breakers": blocked, "changed_topics": [""],
-            "recreated_topics": [""], "throttled": "",
+            "recreated_exchanges": [""], "recreated_topics": [""], "throttled": "",
         }],
         "stale_schemas": {"subjects": 1, "subject": "", "reason": "", "fix": ""},
         "state_error": {"reason": "", "stops_delivery": true},

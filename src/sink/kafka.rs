@@ -59,7 +59,6 @@
 //! | `inspector` | Running lookups on another thread, because they can be slow |
 //! | `log` | Reading records back from topics, for `pgoutbox verify` and `pgoutbox trace` |
 //! | `login`, `token` | Renewing rotating credentials, and obtaining OAUTHBEARER tokens |
-//! | `losses` | The list of topics that have lost records |
 //! | `merging` | The switch for our patch to librdkafka, which merges Produce requests |
 //! | `monitor`, `monitor_shell` | Deciding which topics accept events, and running that state machine in the driver |
 //! | `outgoing` | The record that is written for an event |
@@ -105,7 +104,6 @@ mod identity;
 mod inspector;
 pub mod log;
 mod loss_checker;
-mod losses;
 mod merging;
 mod monitor;
 mod monitor_shell;
@@ -156,7 +154,6 @@ use tokio::time::Instant;
 use self::driver::ActivePool;
 use self::failures::FailedDelivery;
 pub use self::identity::ClusterIdentity;
-pub use self::losses::TopicLosses;
 use self::outgoing::OutgoingRecord;
 pub use self::retention::{ORIGINAL_TIMESTAMP_HEADER, RecordTime};
 use self::shared::Shared;

@@ -32,6 +32,8 @@
 //! - `connect` opens the socket and logs in.
 //! - `create` declares missing exchanges, queues and bindings, if the sink has a `create` section.
 //! - `credentials` renews an expiring token, and tells an expired secret from a missing permission.
+//! - `delayed` finds out whether an exchange has stored a returned message for later.
+//! - `deleted_exchanges` reports a used exchange that has to be created again.
 //! - `destinations` tracks which destinations accept messages, and which must be tested first.
 //! - `error` converts AMQP errors into failures with fixes.
 //! - `link` wraps an open connection, and opens its channels.
@@ -47,6 +49,8 @@ mod channel;
 mod connect;
 mod create;
 mod credentials;
+mod delayed;
+mod deleted_exchanges;
 mod destinations;
 mod driver;
 mod error;
@@ -72,6 +76,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::connect::{Connector, MAX_FRAME_BYTES};
+use self::deleted_exchanges::DeletedExchanges;
 use self::destinations::Destinations;
 use self::driver::{Driver, StateHandle};
 use self::message::{AmqpMessage, MessageLimits};
@@ -80,12 +85,12 @@ use self::state::{MAX_MESSAGES_IN_FLIGHT, PublishSettings, PublishState};
 pub use self::topology_fixes::TopologyFixes;
 use super::{
     BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SessionNews,
-    SinkClient, SinkDiagnostics, SinkUpdate, TestStartDetails,
+    SinkClient, SinkDiagnostics, SinkUpdate, TestStartDetails, TopicLosses,
 };
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
-use crate::routing::{Destination, RoutedEvent};
+use crate::routing::{Destination, RouteIndex, RoutedEvent};
 
 /// The most messages that are collected before they are passed to the driver, which saves it a
 /// wake-up for each.
@@ -111,6 +116,8 @@ pub struct RabbitMqSink {
     /// Descriptions of the exchanges and queues that were missing at the start, and that the sink
     /// is configured to create.
     missing: Vec<String>,
+    dropping_routes: Vec<RouteIndex>,
+    losses: TopicLosses,
 }
 
 /// The arguments of [`RabbitMqSink::start`].
@@ -126,6 +133,10 @@ pub struct RabbitMqStartOptions<'a> {
     /// The queues that routes address directly, through RabbitMQ's default exchange, and whose
     /// names have no placeholders.
     pub queues: &'a [String],
+    /// The routes that have `unroutable: drop`.
+    pub dropping_routes: Vec<RouteIndex>,
+    /// Where the sink lists the exchanges that it had to create again.
+    pub losses: TopicLosses,
     /// Whether this is a test start, which fails if a destination is unusable.
     pub is_dry_run: bool,
     pub broker_wait: BrokerWait,
@@ -145,8 +156,12 @@ impl RabbitMqSink {
     /// | `Fixable` | In a test start, a named exchange is missing, or the user may not create it |
     /// | `Transient` | With [`BrokerWait::Required`], no server has answered |
     pub async fn start(options: RabbitMqStartOptions<'_>) -> Result<Self, Failure> {
-        let RabbitMqStartOptions { config, name, mailbox, metrics, .. } = options;
-        let mut connector = Connector::new(config, options.connection_name, options.is_dry_run);
+        let RabbitMqStartOptions {
+            config, name, mailbox, metrics, dropping_routes, losses, ..
+        } = options;
+        let deleted = DeletedExchanges::new(name, &config.servers, losses.clone(), mailbox.clone());
+        let mut connector =
+            Connector::new(config, options.connection_name, options.is_dry_run, deleted.clone());
         let link = match options.broker_wait.attempt(Box::pin(connector.connect())).await {
             Err(failure) if options.broker_wait.is_required() => return Err(failure),
             connected => connected,
@@ -196,7 +211,7 @@ impl RabbitMqSink {
             confirm_timeout: config.confirm_timeout,
         };
 
-        let destinations = Destinations::new(name, config.create.clone());
+        let destinations = Destinations::new(name, config.create.clone(), deleted);
         let now = Instant::now();
         let mut state = PublishState::new(settings, limits, destinations, mailbox.clone(), now);
         let link = match link {
@@ -219,6 +234,8 @@ impl RabbitMqSink {
             max_unsettled_per_key: config.max_unsettled_per_key,
             driver: Some(tokio::spawn(driver.run(link))),
             missing,
+            dropping_routes,
+            losses,
         })
     }
 }
@@ -234,7 +251,8 @@ impl SinkClient for RabbitMqSink {
             max_body_bytes: Some(self.handle.state.lock().limits().max_body_bytes),
             ..TestStartDetails::default()
         };
-        SinkDiagnostics { test_start, ..SinkDiagnostics::default() }
+        let recreated_exchanges = self.losses.recent(&self.name);
+        SinkDiagnostics { recreated_exchanges, test_start, ..SinkDiagnostics::default() }
     }
 
     /// Accepts one event without waiting, or returns false if there is no room. An event that can
@@ -244,7 +262,7 @@ impl SinkClient for RabbitMqSink {
             return false;
         };
 
-        match AmqpMessage::new(id, lane, event, &limits) {
+        match AmqpMessage::new(id, lane, event, &limits, &self.dropping_routes) {
             Ok(message) => {
                 self.pending_batch.push(message);
                 if self.pending_batch.len() >= MAX_BATCH_MESSAGES {

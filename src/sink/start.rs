@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::config::{Config, Secret, SinkConfig, SourceMode, TargetConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::{Metrics, SinkMetrics};
+use crate::routing::RouteIndex;
 use crate::sink::fault::SinkFault;
 use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;
@@ -94,6 +95,8 @@ pub async fn start(
                 connection_name: &format!("pgoutbox:{}", config.name),
                 exchanges: &literal_destinations(config, index),
                 queues: &literal_queues(config, index),
+                dropping_routes: dropping_routes(config),
+                losses: losses.clone(),
                 is_dry_run: is_test_start,
                 broker_wait,
                 mailbox,
@@ -257,4 +260,10 @@ fn literal_queues(config: &Config, sink_index: usize) -> Vec<String> {
         _ => None,
     });
     names.collect()
+}
+
+/// Returns the routes that have `unroutable: drop`.
+fn dropping_routes(config: &Config) -> Vec<RouteIndex> {
+    let routes = config.routes.iter().zip(0..=u16::MAX);
+    routes.filter(|(route, _)| route.drops_unroutable).map(|(_, index)| RouteIndex(index)).collect()
 }

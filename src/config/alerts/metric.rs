@@ -71,7 +71,7 @@ pub enum AlertMetric {
     FailuresPerMinute,
     /// The number of Kafka topics whose partition count changed recently.
     PartitionsChanged,
-    /// The number of Kafka topics that were recreated or truncated recently.
+    /// The number of topics and exchanges that were recreated or truncated recently.
     TopicsRecreated,
     /// The number of outbox tables that are partitioned by day and have no partition for tomorrow.
     MissingPartitions,

@@ -54,6 +54,7 @@ impl SessionSnapshot {
                 && sink.throttled.is_none()
                 && sink.changed_topics.is_empty()
                 && sink.recreated_topics.is_empty()
+                && sink.recreated_exchanges.is_empty()
         };
         let ParkedStatus { events, waiting, failure, retry_failure, .. } = &self.parked;
         self.state == State::Streaming

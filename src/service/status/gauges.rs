@@ -98,8 +98,10 @@ fn relay_gauges(relay: &RelayStatus) -> Gauges {
         ),
         by_sink(
             "topics_recreated",
-            "1 after a topic was recreated or truncated",
-            &|sink: &SinkStatus| !sink.recreated_topics.is_empty(),
+            "1 after a topic or exchange was recreated or truncated",
+            &|sink: &SinkStatus| {
+                !sink.recreated_topics.is_empty() || !sink.recreated_exchanges.is_empty()
+            },
         ),
     ]
 }

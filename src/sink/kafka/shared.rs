@@ -23,7 +23,6 @@ use super::error::ErrorContext;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
-use super::losses::TopicLosses;
 use super::pipelining::ProducerExpiry;
 use super::sleepers::Sleepers;
 use super::throttle::ThrottleTimes;
@@ -31,7 +30,7 @@ use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
-use crate::sink::{Mailbox, ReceiptedRecord};
+use crate::sink::{Mailbox, ReceiptedRecord, TopicLosses};
 
 /// How long a connection error is used to explain a stall or a timeout.
 const CLIENT_FAILURE_MAX_AGE: Duration = Duration::from_secs(60);

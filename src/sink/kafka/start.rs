@@ -28,11 +28,11 @@ use super::producers::Producers;
 use super::shared::Shared;
 use super::sleepers::Sleepers;
 use super::tails::IdHeaders;
-use super::{KafkaSink, TopicLosses, expiry_reader, loss_checker, merging, properties};
+use super::{KafkaSink, expiry_reader, loss_checker, merging, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
-use crate::sink::{BrokerWait, Mailbox, Pace, SinkUpdate};
+use crate::sink::{BrokerWait, Mailbox, Pace, SinkUpdate, TopicLosses};
 
 /// How long brokers may take to answer for the first time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,13 +11,15 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use lapin::options::BasicPublishOptions;
 use lapin::types::ShortString;
 use lapin::{Channel, Error, Event};
-use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use super::credentials::renew_tokens;
+use super::delayed::ExchangeInspector;
 use super::link::{Link, RESPONSE_TIMEOUT};
 use super::message::AmqpMessage;
 use super::probe::probe;
-use super::protocol::BrokerEvent;
+use super::protocol::{BrokerEvent, Inspection};
 use super::{ALARM_FIX, error};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::SinkMetrics;
@@ -40,6 +42,9 @@ pub(super) struct PublishChannel {
     /// One future for each message that awaits its confirm.
     confirms: FuturesUnordered<BoxFuture<'static, Confirm>>,
     probe: Option<BoxFuture<'static, BrokerEvent>>,
+    /// The `inspections` take turns with this.
+    inspector: Arc<Mutex<ExchangeInspector>>,
+    inspections: FuturesUnordered<BoxFuture<'static, BrokerEvent>>,
     /// Renews the connection's token in the background. It ends if there is nothing to renew, and
     /// `Fuse` then keeps it pending.
     token_renewal: Fuse<BoxFuture<'static, ()>>,
@@ -51,7 +56,16 @@ impl PublishChannel {
         let mut health_checks = interval(HEALTH_CHECK_INTERVAL);
         health_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let token_renewal = renew_tokens(Arc::clone(&link.broker)).boxed().fuse();
-        Self { link, confirms: FuturesUnordered::new(), probe: None, token_renewal, health_checks }
+        let inspector = Arc::new(Mutex::new(ExchangeInspector::new(Arc::clone(&link.broker))));
+        Self {
+            link,
+            confirms: FuturesUnordered::new(),
+            probe: None,
+            inspector,
+            inspections: FuturesUnordered::new(),
+            token_renewal,
+            health_checks,
+        }
     }
 
     /// Starts to publish a message on the shared channel. `tag` identifies it in the resulting
@@ -73,6 +87,18 @@ impl PublishChannel {
         self.probe = Some(probe(Arc::clone(&self.link.broker), message, failed_probes).boxed());
     }
 
+    /// Starts to find out an exchange's type, which results in `BrokerEvent::Inspected`.
+    pub(super) fn inspect(&mut self, inspection: Inspection) {
+        let inspector = Arc::clone(&self.inspector);
+        let returned_at = Instant::now();
+        let inspecting = async move {
+            let mut inspector = inspector.lock().await;
+            let exchange_type = inspector.type_of(&inspection.exchange, returned_at).await;
+            BrokerEvent::Inspected(inspection, exchange_type)
+        };
+        self.inspections.push(inspecting.boxed());
+    }
+
     /// Replaces the shared channel after `delay`, and discards the pending confirms and the probe.
     pub(super) async fn reopen(&mut self, delay: Duration) -> BrokerEvent {
         self.confirms.clear();
@@ -90,9 +116,9 @@ impl PublishChannel {
         }
     }
 
-    /// Waits for a confirm, the probe's result, a connection event or the next health check, and
-    /// appends the resulting events. This is cancel safe. The caller must pass an error to
-    /// [`Self::on_error`].
+    /// Waits for a confirm, the result of the probe or an inspection, a connection event or the
+    /// next health check, and appends the resulting events. This is cancel safe. The caller
+    /// must pass an error to [`Self::on_error`].
     pub(super) async fn next_events(&mut self, events: &mut Vec<BrokerEvent>) -> Result<(), Error> {
         tokio::select! {
             Some(first) = self.confirms.next() => return self.collect_confirms(Some(first), events),
@@ -100,6 +126,7 @@ impl PublishChannel {
                 self.probe = None;
                 events.push(probed);
             }
+            Some(inspected) = self.inspections.next() => events.push(inspected),
             () = &mut self.token_renewal => {}
             Some(event) = self.link.events.next() => match translate(event) {
                 Ok(event) => events.extend(event),

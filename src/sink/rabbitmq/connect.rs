@@ -21,6 +21,7 @@ use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 
 use super::credentials::Credentials;
+use super::deleted_exchanges::DeletedExchanges;
 use super::error::AmqpErrorContext;
 use super::link::{BrokerConnection, Link, SocketGuard, close_gracefully};
 use super::message::MessageLimits;
@@ -49,11 +50,17 @@ pub(super) struct Connector {
     name: String,
     /// Whether the connections belong to a test start, which can be repeated every few seconds.
     is_dry_run: bool,
+    deleted_exchanges: DeletedExchanges,
 }
 
 impl Connector {
-    pub(super) fn new(config: &RabbitMqConfig, name: &str, is_dry_run: bool) -> Self {
-        Self { config: config.clone(), name: name.to_owned(), is_dry_run }
+    pub(super) fn new(
+        config: &RabbitMqConfig,
+        name: &str,
+        is_dry_run: bool,
+        deleted_exchanges: DeletedExchanges,
+    ) -> Self {
+        Self { config: config.clone(), name: name.to_owned(), is_dry_run, deleted_exchanges }
     }
 
     /// Moves the current server to the end of the list, so that the next attempt starts with
@@ -109,14 +116,26 @@ impl Connector {
         secret: &Secret,
         error_context: &AmqpErrorContext,
     ) -> Result<(), Failure> {
+        let (connection, _socket_guard) =
+            self.open_extra_connection(server, secret, error_context).await?;
+        close_gracefully(&connection).await;
+        Ok(())
+    }
+
+    /// Logs in to `server` with `secret`, on a connection that has no channel yet.
+    pub(super) async fn open_extra_connection(
+        &self,
+        server: &AmqpUrl,
+        secret: &Secret,
+        error_context: &AmqpErrorContext,
+    ) -> Result<(Connection, SocketGuard), Failure> {
         let logging_in = Box::pin(async {
             let tap = Arc::new(Tap::default());
-            let (stream, _socket_guard) = self.open_stream(server, error_context, &tap).await?;
+            let (stream, socket_guard) = self.open_stream(server, error_context, &tap).await?;
             let login = self.login(server, secret, stream).await;
             let connection =
                 login.map_err(|error| explain_login(error_context, &error, &tap, secret))?;
-            close_gracefully(&connection).await;
-            Ok::<(), Failure>(())
+            Ok::<_, Failure>((connection, socket_guard))
         });
         timeout(CONNECT_TIMEOUT, logging_in)
             .await
@@ -186,14 +205,12 @@ impl Connector {
             limits: MessageLimits::new(configuration.frame_max(), greeting, max_message_size),
             tap,
             credentials: Box::new(Credentials::new(self.clone(), server.clone(), password)),
+            deleted_exchanges: self.deleted_exchanges.clone(),
             channels_opened: AtomicU32::new(0),
             connection,
             _socket_guard: socket_guard,
         };
-        // `login_failure` suspects a wrong port if the server sent no greeting. After a successful
-        // login, it has sent one.
-        let has_greeted = true;
-        Link::open(broker).await.map_err(|error| error_context.login_failure(&error, has_greeted))
+        Link::open(broker).await.map_err(|error| error_context.connection_failure(&error))
     }
 
     /// Opens the TCP or TLS stream, and lets `tap` see everything that is read from it. Dropping

@@ -178,6 +178,9 @@ impl Declarer<'_> {
         }
 
         self.missing.push(self.describe(object));
+        if let BrokerObject::Exchange(name) = object {
+            self.broker.deleted_exchanges.on_missing(name);
+        }
         // The broker closes the channel when a passive declaration fails.
         self.channel = self.broker.open_plain_channel().await?;
         if self.is_dry_run {

@@ -13,12 +13,13 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use lapin::Connection;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::connect::Connector;
 use super::error::{AmqpErrorContext, is_access_denied};
-use super::link::BrokerConnection;
+use super::link::{BrokerConnection, SocketGuard};
 use crate::config::{AmqpUrl, PasswordSource, Secret};
 use crate::net::password;
 use crate::primitives::failure::Failure;
@@ -60,6 +61,15 @@ impl Credentials {
 
     pub(super) fn current_secret(&self) -> Secret {
         self.secret.lock().clone()
+    }
+
+    /// Opens another connection to the same server, with the current secret.
+    pub(super) async fn log_in_again(
+        &self,
+        error_context: &AmqpErrorContext,
+    ) -> Result<(Connection, SocketGuard), Failure> {
+        let secret = self.current_secret();
+        self.connector.open_extra_connection(&self.server, &secret, error_context).await
     }
 
     /// Whether the token was replaced since the login. The broker may then still be using the old

@@ -18,20 +18,23 @@
 //!
 //! This module does no I/O, and the caller supplies the time.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::create::DeclaredDestinations;
+use super::delayed::ExchangeType;
+use super::deleted_exchanges::DeletedExchanges;
 use super::error;
-use super::message::Envelope;
+use super::message::{Delay, Envelope};
 use super::nacks::NackThrottle;
 use super::probe::PublishProbeResult;
 use super::quarantine::{MAX_TRACKED_NAMES, PublishDecision, Quarantine, probe_or_wait};
 use super::state::Unconfirmed;
 use crate::config::CreateExchanges;
+use crate::primitives::failure::Failure;
 use crate::routing::Destination;
 use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 
@@ -62,14 +65,23 @@ pub(super) struct Destinations {
     /// The destinations that have answered a probe while another was unresponsive, and may use the
     /// shared channel.
     responsive_destinations: HashSet<Arc<str>, foldhash::fast::RandomState>,
+    /// The exchanges that may be [delayed](super::delayed) ones, each with the reason why its type
+    /// is unknown. Messages with a delay are withheld from them, because each retry could add a
+    /// copy.
+    unknown_types: HashMap<Arc<str>, Failure>,
+    deleted_exchanges: DeletedExchanges,
 }
 
 impl Destinations {
     /// Creates a tracker without any known problem. With `create`, each new destination gets a
     /// probe, which creates it.
-    pub(super) fn new(sink: &str, create: Option<CreateExchanges>) -> Self {
+    pub(super) fn new(
+        sink: &str,
+        create: Option<CreateExchanges>,
+        deleted_exchanges: DeletedExchanges,
+    ) -> Self {
         let created = create.map(DeclaredDestinations::new);
-        Self { sink: sink.to_owned(), created, ..Self::default() }
+        Self { sink: sink.to_owned(), created, deleted_exchanges, ..Self::default() }
     }
 
     /// Decides whether to publish a message normally, publish it as a probe, keep it waiting, or
@@ -161,6 +173,7 @@ impl Destinations {
         self.quarantined_exchanges.end_backoffs(now);
         self.unresponsive.end_backoffs(now);
         self.nacks.clear();
+        self.unknown_types.clear();
     }
 
     /// Marks a message's destination as unresponsive, because the message was unconfirmed when a
@@ -180,6 +193,7 @@ impl Destinations {
         outcome: Outcome,
         now: Instant,
     ) -> Outcome {
+        self.record_delivery(envelope, &outcome);
         let code =
             if let Outcome::Returned(failure) = &outcome { failure.error_code() } else { None };
         if code == Some("nack") {
@@ -226,6 +240,7 @@ impl Destinations {
             PublishProbeResult::ExchangeAccepts(outcome) => (outcome, false),
         };
 
+        self.record_delivery(envelope, &outcome);
         // The broker has not rejected the exchange, so it exists and accepts messages.
         if let Some(created) = &mut self.created {
             created.add(envelope);
@@ -261,6 +276,32 @@ impl Destinations {
         outcome
     }
 
+    /// Returns the reason if a message with this `delay` must wait until its exchange's type is
+    /// known.
+    pub(super) fn withholding_failure(
+        &self,
+        envelope: &Envelope,
+        delay: Option<Delay>,
+    ) -> Option<&Failure> {
+        if delay?.is_droppable { None } else { self.unknown_types.get(&envelope.exchange) }
+    }
+
+    /// Records the result of an inspection of `exchange`.
+    pub(super) fn on_inspected(&mut self, exchange: Arc<str>, exchange_type: &ExchangeType) {
+        match exchange_type {
+            ExchangeType::Unknown(failure) => self.unknown_types.insert(exchange, failure.clone()),
+            ExchangeType::Delayed | ExchangeType::Ordinary => self.unknown_types.remove(&exchange),
+        };
+    }
+
+    /// Notes an exchange that has received an event. That matters only if the sink may create it
+    /// again.
+    fn record_delivery(&self, envelope: &Envelope, outcome: &Outcome) {
+        if self.created.is_some() && matches!(outcome, Outcome::Acknowledged) {
+            self.deleted_exchanges.on_delivered(&envelope.exchange);
+        }
+    }
+
     fn mark_responsive(&mut self, envelope: &Envelope) {
         let name = destination_name(envelope);
         self.unresponsive.release(&name);
@@ -288,7 +329,6 @@ mod tests {
 
     use super::*;
     use crate::config::{Config, SinkConfig};
-    use crate::primitives::failure::Failure;
     use crate::sink::Lane;
 
     // These are the values of `may_probe`.
@@ -407,7 +447,7 @@ mod tests {
         let file = None;
         let mut config = Config::parse(text, file, /* env */ &|_| None).unwrap();
         let (_, SinkConfig::RabbitMq(sink)) = config.sinks.remove(0) else { panic!() };
-        let mut destinations = Destinations::new("s", sink.create);
+        let mut destinations = Destinations::new("s", sink.create, DeletedExchanges::default());
         let now = Instant::now();
         let id = DeliveryId(1);
 
@@ -438,6 +478,7 @@ mod tests {
             id: DeliveryId(id),
             lane: Lane(id),
             envelope: envelope_to("k"),
+            delay: None,
             published_at: now,
         };
         let decision = |destinations: &Destinations, id| {

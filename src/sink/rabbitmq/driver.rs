@@ -98,6 +98,9 @@ impl Driver {
                     (Action::Probe(message, failed_probe_count), Some(channel)) => {
                         channel.probe(message, failed_probe_count);
                     }
+                    (Action::InspectExchange(inspection), Some(channel)) => {
+                        channel.inspect(inspection);
+                    }
                     (Action::OpenChannel(delay), Some(channel)) => {
                         let Some(event) = handle.unless_stopped(channel.reopen(delay)).await else {
                             break 'running;

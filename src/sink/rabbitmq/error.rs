@@ -33,6 +33,8 @@ const LONG_PASSWORD_BYTES: usize = 3500;
 const CONNECTION_LIMIT_FIX: &str =
     "close unused connections, or raise the connection limit of the virtual host, user or node";
 
+const CHANNEL_LIMIT_FIX: &str = "close unused channels, or raise the user's `max-channels` or the node's `channel_max_per_node`";
+
 /// Builds failures whose messages and fixes name one connection's server, virtual host and user.
 #[derive(Clone, Debug)]
 pub(super) struct AmqpErrorContext {
@@ -58,6 +60,11 @@ pub(super) fn reply_code(error: &Error) -> Option<u16> {
 /// exchange.
 pub(super) fn is_about_message(error: &Error) -> bool {
     matches!(reply_code(error), Some(CONTENT_TOO_LARGE | PRECONDITION_FAILED))
+}
+
+/// Whether the broker has closed the connection because its user or node may open no more channels.
+fn is_channel_limit(error: &Error) -> bool {
+    reply_code(error) == Some(NOT_ALLOWED) && error.to_string().contains("channels opened")
 }
 
 /// Whether the broker has rejected a secret, or denied access to a virtual host, an exchange or a
@@ -187,8 +194,13 @@ impl AmqpErrorContext {
         Failure::transient(message).code("timeout")
     }
 
-    /// Describes the loss of an established connection.
+    /// Describes the loss of a connection after its login.
     pub(super) fn connection_failure(&self, error: &Error) -> Failure {
+        if is_channel_limit(error) {
+            let message = format!("RabbitMQ at `{}` has reached a channel limit", self.server);
+            return failure_with_reply_code(FailureClass::Transient, message, error)
+                .fix(CHANNEL_LIMIT_FIX);
+        }
         self.classify_disconnect(error, "closed the connection")
     }
 
@@ -245,6 +257,7 @@ impl AmqpErrorContext {
                 error,
             )
             .fix(self.access_refused_fix(exchange, &error.to_string())),
+            Some(_) if is_channel_limit(error) => self.connection_failure(error),
             Some(_) => failure_with_reply_code(
                 FailureClass::Transient,
                 format!("RabbitMQ closed the channel after an error on exchange `{exchange}`"),
@@ -315,9 +328,10 @@ impl AmqpErrorContext {
             ))
             .fix(self.topology_fixes.declare_queue(routing_key))
         } else {
-            // The text omits the routing key, so that a report states it once for the exchange.
+            // The text omits the routing key, so that a report states it once for the exchange, and
+            // because a headers exchange ignores it.
             Failure::fixable(format!(
-                "no queue is bound to exchange `{exchange}` for the event's routing key"
+                "no queue is bound to exchange `{exchange}` with a binding that matches the event"
             ))
             .fix(self.topology_fixes.bind_queue(exchange))
         };
@@ -361,7 +375,7 @@ pub(super) fn nack_failure(envelope: &Envelope) -> Failure {
 
 /// A permission pattern that matches only this exchange. Permissions call the default exchange
 /// `amq.default`.
-fn exact_pattern(exchange: &str) -> String {
+pub(super) fn exact_pattern(exchange: &str) -> String {
     format!("^{}$", regex::escape(if exchange.is_empty() { "amq.default" } else { exchange }))
 }
 

@@ -19,6 +19,7 @@ use socket2::Socket;
 use tokio::time::timeout;
 
 use super::credentials::Credentials;
+use super::deleted_exchanges::DeletedExchanges;
 use super::error::{ACCESS_REFUSED, AmqpErrorContext, reply_code};
 use super::message::{Envelope, MessageLimits};
 use super::tap::{Greeting, Tap};
@@ -56,6 +57,7 @@ pub(super) struct BrokerConnection {
     pub(super) tap: Arc<Tap>,
     /// The password or token with which the connection is logged in.
     pub(super) credentials: Box<Credentials>,
+    pub(super) deleted_exchanges: DeletedExchanges,
     /// How many channel numbers have been used, including those of closed channels.
     pub(super) channels_opened: AtomicU32,
     pub(super) connection: Connection,

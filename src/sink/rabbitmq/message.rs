@@ -23,7 +23,7 @@ use lapin::BasicProperties;
 use lapin::types::{AMQPValue, ByteArray, FieldTable, LongString, ShortString};
 
 use super::tap::Greeting;
-use crate::routing::{CONTENT_TYPE, Destination, RoutedEvent};
+use crate::routing::{CONTENT_TYPE, Destination, RouteIndex, RoutedEvent};
 use crate::sink::{DeliveryId, Lane};
 
 /// The `app_id` property of every message.
@@ -35,6 +35,9 @@ const PERSISTENT: u8 = 2;
 /// The header that is set to `true` for a NULL payload. AMQP has no null body, so such a message
 /// has an empty one.
 const NULL_PAYLOAD_HEADER: &str = "pgoutbox-null";
+
+/// The header with the milliseconds for which a [delayed exchange](super::delayed) keeps a message.
+const DELAY_HEADER: &str = "x-delay";
 
 /// The limit of a short string, which is the type of names, routing keys and most properties.
 const MAX_SHORT_STRING_BYTES: usize = 255;
@@ -67,6 +70,16 @@ pub(super) struct AmqpMessage {
     pub(super) envelope: Envelope,
     pub(super) properties: BasicProperties,
     pub(super) body: Bytes,
+    pub(super) delay: Option<Delay>,
+}
+
+/// Marks a message that its exchange would store for later, if that were a
+/// [delayed exchange](super::delayed).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delay {
+    /// Whether the event's route has `unroutable: drop`, so that a return ends its delivery
+    /// whatever the exchange's type is.
+    pub(super) is_droppable: bool,
 }
 
 /// Identifies a message that the broker returns as unroutable.
@@ -151,7 +164,7 @@ pub(super) enum InvalidAmqpMessage {
 }
 
 impl AmqpMessage {
-    /// Builds the message for an event.
+    /// Builds the message for an event. The `dropping_routes` are those with `unroutable: drop`.
     ///
     /// # Errors
     ///
@@ -161,6 +174,7 @@ impl AmqpMessage {
         lane: Lane,
         event: &RoutedEvent,
         limits: &MessageLimits,
+        dropping_routes: &[RouteIndex],
     ) -> Result<Self, InvalidAmqpMessage> {
         let Destination::Exchange { exchange, routing_key } = &event.destination else {
             return Err(InvalidAmqpMessage::NoExchange);
@@ -194,6 +208,10 @@ impl AmqpMessage {
             properties = properties.with_type(event_type);
         }
         let (headers, headers_size) = header_table(event)?;
+        // The default exchange is never a delayed one.
+        let may_be_delayed = !exchange.is_empty() && has_valid_delay(&headers);
+        let delay =
+            may_be_delayed.then(|| Delay { is_droppable: dropping_routes.contains(&event.route) });
         if headers_size > 0 {
             properties = properties.with_headers(headers);
         }
@@ -206,8 +224,15 @@ impl AmqpMessage {
             routing_key: Arc::clone(routing_key),
             message_id,
         };
-        Ok(Self { id, lane, envelope, properties, body })
+        Ok(Self { id, lane, envelope, properties, body, delay })
     }
+}
+
+/// Whether the headers have a delay from 1 to `u32::MAX`. A delayed exchange routes a message with
+/// any other number at once, so a return then means that it is unroutable.
+fn has_valid_delay(headers: &FieldTable) -> bool {
+    let Some(AMQPValue::LongString(text)) = headers.inner().get(DELAY_HEADER) else { return false };
+    text.to_string().parse::<u32>().is_ok_and(|millis| millis > 0)
 }
 
 /// Converts `text` to a short string. `what` names the text in the error.
@@ -288,6 +313,22 @@ mod tests {
         assert_eq!(limit_mib(Some(&greeting("LavinMQ", "2.3.0")), None), 16);
         assert_eq!(limit_mib(None, None), 16);
         assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "4.0.5")), Some(64 * MIB)), 64);
+    }
+
+    #[test]
+    fn only_a_delay_that_the_plugin_would_apply_is_valid() {
+        let is_valid = |text: &str| {
+            let mut headers = FieldTable::default();
+            headers.insert(DELAY_HEADER.into(), AMQPValue::LongString(text.into()));
+            has_valid_delay(&headers)
+        };
+        for text in ["1", "+100", "0100", "4294967295"] {
+            assert!(is_valid(text), "{text}");
+        }
+        for text in ["0", "-5", "4294967296", "1.5", ""] {
+            assert!(!is_valid(text), "{text}");
+        }
+        assert!(!has_valid_delay(&FieldTable::default()));
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Defines the inputs and outputs of [`PublishState`](super::state::PublishState), the RabbitMQ
 //! sink's state machine.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::delayed::ExchangeType;
 use super::message::{AmqpMessage, Envelope, MessageLimits};
 use super::probe::PublishProbeResult;
 use crate::primitives::failure::Failure;
@@ -35,6 +37,8 @@ pub(super) enum BrokerEvent {
         tag: u64,
         is_ack: bool,
     },
+    /// The answer to [`Action::InspectExchange`].
+    Inspected(Inspection, ExchangeType),
     /// The running probe has ended.
     Probed(PublishProbeResult),
     /// The broker has stopped reading from the connection (`connection.blocked`).
@@ -60,6 +64,14 @@ pub(super) enum BrokerEvent {
     Connected(MessageLimits),
 }
 
+/// A question about an exchange's type.
+#[derive(Debug)]
+pub(super) struct Inspection {
+    pub(super) exchange: Arc<str>,
+    /// The tag of the returned message whose outcome depends on the answer, if there is one.
+    pub(super) tag: Option<u64>,
+}
+
 /// An instruction from the state machine to the driver.
 #[derive(Debug)]
 pub(super) enum Action {
@@ -69,6 +81,8 @@ pub(super) enum Action {
     /// Publish the message as a probe. The number counts the destination's earlier failed probes,
     /// and lengthens the timeout for the confirm, so that a slow queue eventually passes.
     Probe(AmqpMessage, u32),
+    /// Find out whether an exchange is a delayed one.
+    InspectExchange(Inspection),
     /// Cancel the running probe, if there is one, and replace the shared channel after this delay.
     OpenChannel(Duration),
     /// Drop the connection, for this reason.

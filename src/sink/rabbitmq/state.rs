@@ -14,6 +14,9 @@
 //! The broker keeps the order only within one channel. A lane therefore never has a publish probe
 //! and another message in flight together. Other lanes do not wait for it.
 //!
+//! A returned message with a [`Delay`] counts as unconfirmed until its exchange has been inspected,
+//! because a [delayed exchange](super::delayed) returns the messages that it stores.
+//!
 //! A closed channel ends its unconfirmed messages without an outcome, so each return to `Open`
 //! reports a reset. The [`Mailbox`] is closed in every other phase.
 //!
@@ -25,19 +28,21 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::delayed::ExchangeType;
 use super::destinations::Destinations;
 use super::error;
-use super::message::{AmqpMessage, Envelope, MessageLimits};
+use super::message::{AmqpMessage, Delay, Envelope, MessageLimits};
 use super::probe::PublishProbeResult;
-use super::protocol::{Action, BrokerEvent, Command};
+use super::protocol::{Action, BrokerEvent, Command, Inspection};
 use super::quarantine::PublishDecision;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
-use crate::sink::{DeliveryId, Lane, Mailbox, Outcome, Pace, Recall, SinkUpdate};
+use crate::sink::{DeliveryId, Lane, Mailbox, NO_ROUTE, Outcome, Pace, Recall, SinkUpdate};
 
 /// The upper limit for messages in flight. Quorum queues are fastest with about this many. A higher
 /// limit would also slow down lapin, which scans all unconfirmed messages for each cumulative ack.
@@ -71,7 +76,21 @@ pub(super) struct Unconfirmed {
     pub(super) id: DeliveryId,
     pub(super) lane: Lane,
     pub(super) envelope: Envelope,
+    pub(super) delay: Option<Delay>,
     pub(super) published_at: Instant,
+}
+
+impl Unconfirmed {
+    fn new(message: &AmqpMessage, now: Instant) -> Self {
+        let AmqpMessage { id, lane, delay, .. } = *message;
+        Self { id, lane, envelope: message.envelope.clone(), delay, published_at: now }
+    }
+
+    /// Whether a delayed exchange may have stored the message, although it was returned with
+    /// `failure`.
+    fn may_be_delayed(&self, failure: &Failure) -> bool {
+        self.delay.is_some() && failure.error_code() == Some(NO_ROUTE)
+    }
 }
 
 #[derive(Debug)]
@@ -202,14 +221,10 @@ impl PublishState {
                 }
             }
             BrokerEvent::Confirmed { tag, is_ack } => self.on_confirm(tag, is_ack, now),
-            BrokerEvent::Probed(probed) => {
-                let Some(Unconfirmed { id, envelope, .. }) = self.probe.take() else { return };
-                if matches!(probed, PublishProbeResult::TimedOut(_)) {
-                    self.has_abandoned_probe = true;
-                }
-                let outcome = self.destinations.on_probed(id, &envelope, probed, now);
-                self.report(id, outcome);
+            BrokerEvent::Inspected(inspection, exchange_type) => {
+                self.on_inspected(inspection, exchange_type, now);
             }
+            BrokerEvent::Probed(probed) => self.on_probed(probed, now),
             BrokerEvent::Blocked(failure) => {
                 self.progress_at = None;
                 self.updates.push(SinkUpdate::Blocked { destination: None, failure });
@@ -330,10 +345,19 @@ impl PublishState {
         }
 
         let envelope = &message.envelope;
+        if let Some(failure) = self.destinations.withholding_failure(envelope, message.delay) {
+            let outcome = Outcome::Returned(failure.clone());
+            self.report(id, outcome);
+            // The retry is published if the type is known by then.
+            let inspection = Inspection { exchange: Arc::clone(&envelope.exchange), tag: None };
+            self.actions.push(Action::InspectExchange(inspection));
+            return None;
+        }
+
         let may_probe = self.probe.is_none();
         match self.destinations.decide(id, envelope, may_probe, now) {
             PublishDecision::Publish if self.destinations.admit(envelope, now) => {
-                let sent = Unconfirmed { id, lane, envelope: envelope.clone(), published_at: now };
+                let sent = Unconfirmed::new(&message, now);
                 self.last_tag += 1;
                 self.unconfirmed.insert(self.last_tag, (sent, None));
                 self.actions.push(Action::Publish(self.last_tag, message));
@@ -346,7 +370,7 @@ impl PublishState {
             // As a probe, this message could overtake the earlier ones of its lane.
             PublishDecision::Probe(_) if self.has_unconfirmed(lane) => return Some(message),
             PublishDecision::Probe(failed_probes) => {
-                let sent = Unconfirmed { id, lane, envelope: envelope.clone(), published_at: now };
+                let sent = Unconfirmed::new(&message, now);
                 self.probe = Some(sent);
                 self.actions.push(Action::Probe(message, failed_probes));
             }
@@ -357,18 +381,75 @@ impl PublishState {
         None
     }
 
+    fn on_probed(&mut self, probed: PublishProbeResult, now: Instant) {
+        let Some(sent) = self.probe.take() else { return };
+        if matches!(probed, PublishProbeResult::TimedOut(_)) {
+            self.has_abandoned_probe = true;
+        }
+
+        match probed {
+            PublishProbeResult::ExchangeAccepts(Outcome::Returned(failure))
+                if sent.may_be_delayed(&failure) =>
+            {
+                // The destination has passed its probe, but the message's outcome is still open.
+                let passed = PublishProbeResult::ExchangeAccepts(Outcome::Acknowledged);
+                self.destinations.on_probed(sent.id, &sent.envelope, passed, now);
+                self.last_tag += 1;
+                self.unconfirmed.insert(self.last_tag, (sent, Some(failure)));
+                self.on_confirm(self.last_tag, /* is_ack */ true, now);
+            }
+            probed => {
+                let outcome = self.destinations.on_probed(sent.id, &sent.envelope, probed, now);
+                self.report(sent.id, outcome);
+            }
+        }
+    }
+
     fn on_confirm(&mut self, tag: u64, is_ack: bool, now: Instant) {
+        if is_ack
+            && let Some((sent, Some(failure))) = self.unconfirmed.get(&tag)
+            && sent.may_be_delayed(failure)
+        {
+            let exchange = Arc::clone(&sent.envelope.exchange);
+            self.actions.push(Action::InspectExchange(Inspection { exchange, tag: Some(tag) }));
+            return;
+        }
+
+        let Some((sent, returned)) = self.take_unconfirmed(tag, now) else { return };
+        // A returned message has failed even if it is acked.
+        let outcome = error::confirm_outcome(&sent.envelope, returned, is_ack);
+        let outcome = self.destinations.on_confirmed(&sent.envelope, outcome, now);
+        self.report(sent.id, outcome);
+    }
+
+    fn on_inspected(&mut self, inspection: Inspection, exchange_type: ExchangeType, now: Instant) {
+        self.destinations.on_inspected(inspection.exchange, &exchange_type);
+        let Some(tag) = inspection.tag else { return };
+        let Some((sent, Some(unroutable))) = self.take_unconfirmed(tag, now) else { return };
+
+        let is_droppable = sent.delay.is_some_and(|delay| delay.is_droppable);
+        let outcome = match exchange_type {
+            ExchangeType::Delayed => Outcome::Acknowledged,
+            ExchangeType::Unknown(failure) if !is_droppable => Outcome::Returned(failure),
+            ExchangeType::Unknown(_) | ExchangeType::Ordinary => Outcome::Returned(unroutable),
+        };
+        let outcome = self.destinations.on_confirmed(&sent.envelope, outcome, now);
+        self.report(sent.id, outcome);
+    }
+
+    /// Removes a message that the broker has answered, with the reason for its return. If it was
+    /// the oldest, the confirm timeout restarts.
+    fn take_unconfirmed(
+        &mut self,
+        tag: u64,
+        now: Instant,
+    ) -> Option<(Unconfirmed, Option<Failure>)> {
         let is_oldest = self.unconfirmed.keys().next() == Some(&tag);
         let is_blocked = self.progress_at.is_none();
         if is_oldest && !is_blocked {
             self.progress_at = Some(now);
         }
-
-        let Some((sent, returned)) = self.unconfirmed.remove(&tag) else { return };
-        // A returned message has failed even if it is acked.
-        let outcome = error::confirm_outcome(&sent.envelope, returned, is_ack);
-        let outcome = self.destinations.on_confirmed(&sent.envelope, outcome, now);
-        self.report(sent.id, outcome);
+        self.unconfirmed.remove(&tag)
     }
 
     /// Queues a delivery's outcome for the relay, unless the relay has withdrawn the delivery.

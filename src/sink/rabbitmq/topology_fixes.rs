@@ -65,7 +65,7 @@ impl TopologyFixes {
     pub fn bind_queue(&self, exchange: &str) -> String {
         format!(
             "bind your consumer's queue: `{}` (on a topic exchange, the key `#` matches every \
-             event); {OR_DROP}",
+             event; a headers exchange ignores the key, and matches the binding's arguments); {OR_DROP}",
             self.bind_command(exchange, "KEY")
         )
     }

@@ -16,6 +16,8 @@
 
 mod unavailable_broker;
 mod confirms;
+mod delay_proxy;
+mod delayed;
 mod exchanges;
 mod connection_faults;
 mod limits;

@@ -18,6 +18,7 @@ use crate::support::{
 
 on_rabbitmq!(
     a_deleted_queue_is_declared_again_and_misses_nothing,
+    an_exchange_that_is_declared_again_is_reported_as_a_loss,
     events_without_a_subscriber_are_dropped_only_if_the_route_says_so,
     a_missing_binding_is_one_problem_for_all_its_routing_keys,
     a_skip_warns_of_an_event_that_an_earlier_process_parked,
@@ -50,6 +51,27 @@ async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVer
     fixture.wait_settled().await;
     // Event 1 was deleted with the old queue.
     assert_eq!(fixture.read("billing").await, [2, 3, 4]);
+}
+
+async fn an_exchange_that_is_declared_again_is_reported_as_a_loss(version: RabbitVersion) {
+    let fixture = Fixture::new(version, "redeclared").await;
+    fixture.rabbit.allow_everything();
+    let create = json!({"queues": {"archive": "#"}, "queue_type": "classic"});
+    let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.create", create);
+    let mut relay = Relay::streaming(&settings).await;
+    fixture.database.insert("order", "a", 1).await;
+    fixture.wait_settled().await;
+
+    fixture.rabbit.delete_exchange(EXCHANGE);
+    fixture.database.insert("order", "a", 2).await;
+    let alert = relay.wait_for_log(&["PgoutboxTopicRecreated", "alert firing"]).await;
+    assert!(alert.contains(&format!("exchange `{EXCHANGE}` was deleted")), "{alert}");
+    let status = relay.status().await.unwrap();
+    assert_eq!(status["sinks"][0]["recreated_exchanges"], json!([EXCHANGE]));
+
+    fixture.wait_settled().await;
+    assert_eq!(fixture.read("archive").await, [1, 2]);
+    assert_eq!(fixture.read("billing").await, [1]);
 }
 
 async fn events_without_a_subscriber_are_dropped_only_if_the_route_says_so(version: RabbitVersion) {

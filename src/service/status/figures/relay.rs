@@ -232,7 +232,10 @@ pub(super) const PARTITIONS_CHANGED: MetricDefinition = MetricDefinition {
 };
 
 pub(super) const TOPICS_RECREATED: MetricDefinition = MetricDefinition {
-    value: |readings| Some(readings.relay.recreated_topics().count() as f64),
+    value: |readings| {
+        let relay = &readings.relay;
+        Some(relay.recreated_topics().chain(relay.recreated_exchanges()).count() as f64)
+    },
     value_for_rules: measured_value,
     symptom: no_symptom,
     relation: Relation::new(&[Kind::TopicRecreated], "consumers may miss events"),

@@ -185,7 +185,14 @@ impl Model {
                 };
                 self.lanes.insert(id, lane);
                 let properties = lapin::BasicProperties::default();
-                self.batch.push(AmqpMessage { id, lane, envelope, properties, body: Bytes::new() });
+                self.batch.push(AmqpMessage {
+                    id,
+                    lane,
+                    envelope,
+                    properties,
+                    body: Bytes::new(),
+                    delay: None,
+                });
                 self.unsettled.insert(id);
             }
             Step::Seal => self.state.accept(&mut self.batch),
@@ -307,6 +314,7 @@ impl Model {
                 self.last_published.insert(message.lane, message.id);
                 assert_eq!(self.probe.replace(message.id), None, "two probes");
             }
+            Action::InspectExchange(_) => panic!("no message has a delay"),
             Action::OpenChannel(_) => self.close(Link::NeedsChannel),
             Action::Connect(_) => self.close(Link::NeedsConnection),
             Action::Disconnect(_) => self.mailbox.end_recall(),
@@ -482,5 +490,67 @@ fn a_stop_waits_for_confirms_until_its_deadline() {
         model.run([Step::Enqueue(0), Step::Seal, step]);
         model.state.next_actions(model.now, &mut actions);
         assert_eq!(matches!(actions[..], [Action::Exit]), exits, "{step:?}");
+    }
+}
+
+/// Returns the outcome of a message with a delay, which is returned by an exchange of this type.
+fn outcome_of_delayed_message(
+    exchange_type: ExchangeType,
+    delay: Delay,
+    is_probe: bool,
+) -> Outcome {
+    let Model { mut state, mailbox, now, .. } = Model::without_pipelining();
+    let envelope =
+        Envelope { exchange: "x".into(), routing_key: "k".into(), message_id: Bytes::new() };
+    if is_probe {
+        state.destinations.on_confirm_timeout(&envelope);
+    }
+    state.accept(&mut vec![AmqpMessage {
+        id: DeliveryId(1),
+        lane: Lane(1),
+        envelope: envelope.clone(),
+        properties: lapin::BasicProperties::default(),
+        body: Bytes::new(),
+        delay: Some(delay),
+    }]);
+
+    let mut actions = Vec::new();
+    state.next_actions(now, &mut actions);
+    let unroutable = Failure::fixable("returned").code(NO_ROUTE);
+    if let Some(Action::Publish(tag, _)) = actions.pop() {
+        state.on_event(BrokerEvent::Returned(envelope, unroutable), now);
+        state.on_event(BrokerEvent::Confirmed { tag, is_ack: true }, now);
+    } else {
+        let result = PublishProbeResult::ExchangeAccepts(Outcome::Returned(unroutable));
+        state.on_event(BrokerEvent::Probed(result), now);
+    }
+
+    state.next_actions(now, &mut actions);
+    let Some(Action::InspectExchange(inspection)) = actions.pop() else { panic!("no inspection") };
+    state.on_event(BrokerEvent::Inspected(inspection, exchange_type), now);
+    state.flush();
+    let mut updates = Vec::new();
+    mailbox.take(&mut updates);
+    let [SinkUpdate::Outcome(_, outcome)] = updates.as_slice() else { panic!("{updates:?}") };
+    outcome.clone()
+}
+
+#[test]
+fn a_return_is_a_delivery_only_if_the_exchange_is_a_delayed_one() {
+    let unknown = || ExchangeType::Unknown(Failure::fixable("denied").code("unknown"));
+    for is_probe in [false, true] {
+        for (exchange_type, is_droppable, expected_code) in [
+            (ExchangeType::Delayed, false, None),
+            (ExchangeType::Delayed, true, None),
+            (ExchangeType::Ordinary, false, Some(NO_ROUTE)),
+            (unknown(), false, Some("unknown")),
+            (unknown(), true, Some(NO_ROUTE)),
+        ] {
+            match outcome_of_delayed_message(exchange_type, Delay { is_droppable }, is_probe) {
+                Outcome::Returned(failure) => assert_eq!(failure.error_code(), expected_code),
+                Outcome::Acknowledged => assert_eq!(expected_code, None),
+                other => panic!("{other:?}"),
+            }
+        }
     }
 }

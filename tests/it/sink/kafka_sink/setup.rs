@@ -8,9 +8,9 @@ use std::sync::Arc;
 use pgoutbox::internals::config::KafkaConfig;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
-use pgoutbox::internals::sink::BrokerWait;
 use pgoutbox::internals::sink::kafka::tails::IdHeaders;
-use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions, TopicLosses};
+use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions};
+use pgoutbox::internals::sink::{BrokerWait, TopicLosses};
 
 use super::broker::{Broker, Topic};
 use crate::sink::driver::{Policy, SinkDriver, routed_event};

@@ -23,6 +23,7 @@ on_rabbitmq!(
     amqps_works_with_a_private_ca_and_a_client_certificate,
     a_new_password_in_its_file_is_used_by_the_next_connection,
 );
+on_each_rabbitmq!(a_channel_limit_is_a_transient_failure);
 
 /// Starts a sink that must fail. Returns the failure's class, its error code (or `""`) and the
 /// failure itself.
@@ -86,6 +87,15 @@ async fn a_connection_limit_is_a_transient_failure(version: RabbitVersion) {
         let driver = setup::start(rabbit.relay_url()).await;
         driver.stop().await;
     }
+}
+
+async fn a_channel_limit_is_a_transient_failure(version: RabbitVersion) {
+    let rabbit = Rabbit::create(version, "channels");
+    let limit = ["user-limits", rabbit.name(), "max-channels"];
+    rabbit.node().management.put(&limit, &json!({"value": 0}));
+    let (class, code, failure) = expect_start_failure(&config(&[rabbit.relay_url()])).await;
+    assert_eq!((class, code.as_str()), (FailureClass::Transient, "530"), "{failure}");
+    assert!(failure.known_fix().unwrap().contains("`max-channels`"), "{failure:?}");
 }
 
 async fn hosts_are_tried_in_turn(version: RabbitVersion) {

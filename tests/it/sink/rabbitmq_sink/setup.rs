@@ -9,8 +9,8 @@ use bytes::Bytes;
 use pgoutbox::internals::config::{AmqpUrl, RabbitMqConfig, Sasl, TlsFiles};
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
-use pgoutbox::internals::sink::BrokerWait;
 use pgoutbox::internals::sink::rabbitmq::{RabbitMqSink, RabbitMqStartOptions};
+use pgoutbox::internals::sink::{BrokerWait, TopicLosses};
 
 use crate::sink::driver::{Policy, SinkDriver, routed_event};
 
@@ -66,6 +66,8 @@ async fn start_driver(
             connection_name: "pgoutbox:test",
             exchanges,
             queues: &[],
+            dropping_routes: Vec::new(),
+            losses: TopicLosses::default(),
             is_dry_run: is_test_start,
             // The start fails if no server answers.
             broker_wait: BrokerWait::Required,

@@ -96,6 +96,7 @@ impl SinkDispatcher {
             delivered: self.metrics.delivered.get(),
             changed_topics: diagnostics.repartitioned_topics,
             recreated_topics: diagnostics.recreated_topics,
+            recreated_exchanges: diagnostics.recreated_exchanges,
             ..SinkStatus::default()
         }
     }
