@@ -344,8 +344,8 @@ tests:
               relay: orders
               sink: events
             exp_annotations:
-              summary: "orders: a topic of sink events was recreated or truncated"
-              description: "Delivered events are gone. Run pgoutbox status for the topic and the resend command."
+              summary: "orders: a topic or exchange of sink events was recreated or truncated"
+              description: "Consumers may miss delivered events. Run pgoutbox status for the name and the resend command."
               runbook_url: docs/runbooks/topic-recreated.md
       - eval_time: 12m
         alertname: PgoutboxTopicRecreated

@@ -272,8 +272,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.relay }}: a topic of sink {{ $labels.sink }} was recreated or truncated"
-          description: "Delivered events are gone. Run pgoutbox status for the topic and the resend command."
+          summary: "{{ $labels.relay }}: a topic or exchange of sink {{ $labels.sink }} was recreated or truncated"
+          description: "Consumers may miss delivered events. Run pgoutbox status for the name and the resend command."
           runbook_url: docs/runbooks/topic-recreated.md
       - alert: PgoutboxPartitionMissing
         expr: pgoutbox_missing_partitions > 0

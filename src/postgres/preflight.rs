@@ -20,6 +20,7 @@
 //! | `large_object` | Refuses payload columns that only refer to large objects |
 //! | `due_time` | Finds, for `init` and `check`, ignored columns that say when a row is due |
 //! | `partition_key` | Warns, for `init` and `check`, of a table that is partitioned by its status |
+//! | `hypertable` | Finds, for `init` and `check`, the TimescaleDB hypertables whose future chunks are not published |
 //! | `migrations` | Tells `check` which events wait, or can come to wait, because of a migration of their table's columns |
 //! | `decision` | Decides from the slot and the stored state whether and how the relay can start |
 //! | `slot` | Checks the slot and the stored state in WAL mode |
@@ -38,6 +39,7 @@ mod isolation;
 pub mod large_object;
 pub mod due_time;
 pub mod partition_key;
+pub mod hypertable;
 mod migrations;
 mod decision;
 mod slot;

@@ -320,6 +320,26 @@ impl RelayStatus {
         self.sinks.iter().flat_map(|sink| &sink.recreated_topics)
     }
 
+    pub fn recreated_exchanges(&self) -> impl Iterator<Item = &String> {
+        self.sinks.iter().flat_map(|sink| &sink.recreated_exchanges)
+    }
+
+    /// Returns a warning and its fix if RabbitMQ exchanges were recently deleted while in use,
+    /// which removed their bindings.
+    pub fn exchange_loss(&self) -> Option<Advice> {
+        let mut exchanges = self.recreated_exchanges();
+        let subject = match (exchanges.next()?, exchanges.count()) {
+            (first, 0) => format!("exchange `{first}` was"),
+            (first, more) => format!("exchange `{first}` and {more} more were"),
+        };
+        let cause = format!("{subject} deleted, and the relay restores only its own bindings");
+        let fix = format!(
+            "bind the queues that `create.queues` does not list again, and resend the events that they missed before \
+             retention deletes their rows: `{RESEND} --since 1h`; the other queues get those events twice"
+        );
+        Some(Advice { cause, fix })
+    }
+
     /// Returns a warning and its fix if Kafka topics were recently recreated or truncated, which
     /// removed delivered events.
     pub fn topic_loss(&self) -> Option<Advice> {
@@ -456,6 +476,9 @@ pub struct SinkStatus {
     /// Topics that were recreated or truncated within the last hour.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub recreated_topics: Vec<String>,
+    /// Exchanges that were in use, and had to be created again within the last hour.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recreated_exchanges: Vec<String>,
     /// The open circuit breakers. The length of the list is limited.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open_breakers: Vec<BlockedDestination>,

@@ -105,6 +105,7 @@ fn redact_sink(sink: &mut SinkStatus) {
         hide_fix(fix.as_mut());
     }
     hide_names(sink.changed_topics.iter_mut().chain(&mut sink.recreated_topics));
+    hide_names(&mut sink.recreated_exchanges);
     hide_error(sink.throttled.as_mut());
 }
 
@@ -228,7 +229,7 @@ mod tests {
             "blocked_by": {"event": text, "destination": text, "reason": text, "failed_event": text},
             "sinks": [{
                 "name": "out", "blocked": blocked, "open_breakers": blocked, "throttled": text,
-                "changed_topics": [text], "recreated_topics": [text],
+                "changed_topics": [text], "recreated_topics": [text], "recreated_exchanges": [text],
             }],
             "parked": parked,
             "state_error": {"reason": text, "fix": text, "stops_delivery": true},

@@ -1,5 +1,5 @@
 //! Supplies each topic's [history](super::history) with receipts and with the ends of its
-//! partitions, and [lists](super::losses) the topics that have lost records.
+//! partitions, and [lists](crate::sink::losses) the topics that have lost records.
 //!
 //! The ends are read periodically, because the sink hears nothing of an idle partition: a broker
 //! can return with a shorter log between two lookups, and a retired topic has no lookups. The

@@ -32,13 +32,7 @@ impl Init<'_> {
                         self.build_index(table, index).await?;
                     }
                 }
-                // A table that cannot be polled is an error if it is configured by name, and a
-                // warning if a pattern matches it.
-                Err(failure) if table.is_named => return Err(failure),
-                Err(failure) => self.report(
-                    "warning",
-                    &format!("{failure}; {}", failure.known_fix().unwrap_or_default()),
-                )?,
+                Err(failure) => self.refuse_unless_in_pattern(table, failure)?,
             }
         }
 
@@ -68,12 +62,24 @@ impl Init<'_> {
         )
     }
 
+    /// Fails with `failure` if `table` is configured by name. One table of a pattern only gets a
+    /// warning, so that the others are set up.
+    fn refuse_unless_in_pattern(&mut self, table: &Table, failure: Failure) -> Result<(), Failure> {
+        if table.is_named {
+            return Err(failure);
+        }
+        self.report("warning", &format!("{failure}; {}", failure.known_fix().unwrap_or_default()))
+    }
+
     /// Creates the index and grants the privilege that a relay in WAL mode needs for each table
     /// with a status column.
     pub(super) async fn prepare_status_columns(&mut self) -> Result<(), Failure> {
         let catalog = self.context.catalog().await?;
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
-            self.ensure_index_and_update_grant(table, StatusColumn::of(table)?).await?;
+            match StatusColumn::of(table) {
+                Ok(column) => self.ensure_index_and_update_grant(table, column).await?,
+                Err(failure) => self.refuse_unless_in_pattern(table, failure)?,
+            }
         }
         Ok(())
     }

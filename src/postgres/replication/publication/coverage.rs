@@ -14,7 +14,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use self::facts::RelationFacts;
 use self::table::TableCoverage;
-use super::{RowFilters, required_operations, watched_operations};
+use super::{RowFilters, UncoveredHypertable, required_operations, watched_operations};
 use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
@@ -169,7 +169,22 @@ pub async fn coverage(
     }
 
     if exists {
-        coverage.check_inheritance_children(&relations, source, tables, required_columns, filters);
+        // The hypertables only improve the fix for an unlisted child, so they are not read
+        // otherwise.
+        let has_unlisted_child =
+            relations.iter().any(|facts| facts.child.is_some() && facts.coverage().is_unlisted());
+        let hypertables = match has_unlisted_child {
+            true => UncoveredHypertable::all(session, publication).await?,
+            false => Vec::new(),
+        };
+        coverage.check_inheritance_children(
+            &relations,
+            &hypertables,
+            source,
+            tables,
+            required_columns,
+            filters,
+        );
     }
     Ok(coverage)
 }
@@ -219,6 +234,7 @@ impl Coverage {
     fn check_inheritance_children(
         &mut self,
         relations: &[RelationFacts],
+        hypertables: &[UncoveredHypertable],
         source: &PostgresConfig,
         tables: &[TableConfig],
         required_columns: &[Vec<String>],
@@ -241,6 +257,12 @@ impl Coverage {
                 self.check_table(&table_coverage, name, source, columns, filters.get(&root))
             {
                 let message = format!("table `{name}` inherits from `{root}` but {problem}");
+                let fix = match hypertables.iter().find(|hypertable| hypertable.name == root) {
+                    Some(hypertable) => {
+                        format!("{}; to repair only this chunk: {fix}", hypertable.fix(source))
+                    }
+                    None => fix,
+                };
                 self.omissions.push(Failure::fixable(message).fix(fix));
             }
             self.partitions.insert(name.clone(), root);

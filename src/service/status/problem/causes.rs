@@ -567,8 +567,12 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
 }
 
 fn recreated_topic(relay: &RelayStatus) -> Option<Problem> {
-    let advice = relay.topic_loss()?;
-    let effect = "consumers miss the events that they had not read; new events are delivered";
+    let (advice, effect) = match relay.topic_loss() {
+        Some(advice) => {
+            (advice, "consumers miss the events that they had not read; new events are delivered")
+        }
+        None => (relay.exchange_loss()?, "other queues miss all events until they are bound again"),
+    };
     Some(Problem::from_advice(Kind::TopicRecreated, Warning, advice, effect))
 }
 
