@@ -174,7 +174,7 @@ pub mod internals {
 
         pub use crate::sink::{
             BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Mailbox, Outcome, Pace,
-            Recall, RecordOffset, SessionNews, Sink, SinkClient, SinkUpdate,
+            Recall, RecordOffset, SessionNews, Sink, SinkClient, SinkUpdate, TopicLosses,
         };
         pub use crate::sink::{kafka, rabbitmq};
     }
