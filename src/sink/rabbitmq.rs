@@ -32,6 +32,7 @@
 //! - `connect` opens the socket and logs in.
 //! - `create` declares missing exchanges, queues and bindings, if the sink has a `create` section.
 //! - `credentials` renews an expiring token, and tells an expired secret from a missing permission.
+//! - `delay_gate` withholds the messages with a delay whose return could not be interpreted.
 //! - `delayed` finds out whether an exchange has stored a returned message for later.
 //! - `deleted_exchanges` reports a used exchange that has to be created again.
 //! - `destinations` tracks which destinations accept messages, and which must be tested first.
@@ -49,6 +50,7 @@ mod channel;
 mod connect;
 mod create;
 mod credentials;
+mod delay_gate;
 mod delayed;
 mod deleted_exchanges;
 mod destinations;

@@ -90,10 +90,10 @@ impl PublishChannel {
     /// Starts to find out an exchange's type, which results in `BrokerEvent::Inspected`.
     pub(super) fn inspect(&mut self, inspection: Inspection) {
         let inspector = Arc::clone(&self.inspector);
-        let returned_at = Instant::now();
+        let needed_at = Instant::now();
         let inspecting = async move {
             let mut inspector = inspector.lock().await;
-            let exchange_type = inspector.type_of(&inspection.exchange, returned_at).await;
+            let exchange_type = inspector.type_of(&inspection.exchange, needed_at).await;
             BrokerEvent::Inspected(inspection, exchange_type)
         };
         self.inspections.push(inspecting.boxed());

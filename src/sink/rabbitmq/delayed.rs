@@ -30,18 +30,24 @@ use crate::primitives::shell;
 
 const DELAYED_TYPE: &str = "x-delayed-message";
 
-/// The error code of an event that waits because its exchange's type is unknown.
+/// The error code of an event that waits because a delayed exchange cannot be ruled out.
 const UNKNOWN_TYPE_CODE: &str = "exchange_type";
 
-/// How long an answer other than [`ExchangeType::Delayed`] is reused. Each costs a connection, and
-/// an error in the broker's log.
+/// How long a lasting answer is reused. Each refusal costs a connection, and an error in the
+/// broker's log.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(10);
 
 /// What the broker has revealed of an exchange's type.
 #[derive(Clone, Debug)]
 pub(super) enum ExchangeType {
     Delayed,
+    /// The exchange has another type, but may pass its messages on to a delayed one, through a
+    /// binding or as its alternate exchange. AMQP does not reveal that.
     Ordinary,
+    /// The exchange does not exist.
+    Missing,
+    /// The broker has no delayed exchanges.
+    NoPlugin,
     /// The failure says why the broker has not told, and is that of the events which wait for it.
     Unknown(Failure),
 }
@@ -62,7 +68,7 @@ struct Session {
 
 struct Answer {
     exchange_type: ExchangeType,
-    /// The answer also applies to every message that was returned before this time.
+    /// The answer also applies to every message that needed it before this time.
     valid_until: Instant,
 }
 
@@ -71,14 +77,14 @@ impl ExchangeInspector {
         Self { broker, session: None, answers: HashMap::new() }
     }
 
-    /// Returns the type of an exchange that has returned a message before `returned_at`.
+    /// Returns the type of an exchange, for a message that has needed it since `needed_at`.
     pub(super) async fn type_of(
         &mut self,
         exchange: &Arc<str>,
-        returned_at: Instant,
+        needed_at: Instant,
     ) -> ExchangeType {
         if let Some(answer) = self.answers.get(exchange)
-            && returned_at < answer.valid_until
+            && needed_at < answer.valid_until
         {
             return answer.exchange_type.clone();
         }
@@ -95,6 +101,8 @@ impl ExchangeInspector {
             // This answer settles events, so it must be newer than their returns. Otherwise they
             // would be lost if an ordinary exchange had replaced the delayed one.
             ExchangeType::Delayed => asked_at,
+            // The exchange may be declared at any moment, and as a delayed one.
+            ExchangeType::Missing => asked_at,
             _ => Instant::now() + ANSWER_LIFETIME,
         };
         if self.answers.len() >= MAX_TRACKED_NAMES {
@@ -149,7 +157,7 @@ impl Session {
 /// Reads the type of `exchange` from the reply to a refused declaration, if that reveals it.
 ///
 /// RabbitMQ checks that it knows the type, then the user's permission, then the existing exchange's
-/// type, and then its other properties.
+/// type, and then its other properties. It validates the arguments only of a new exchange.
 fn type_in_refusal(reply: &str, exchange: &str) -> Option<ExchangeType> {
     // The names come after the reason, and could imitate one.
     let (reason, _names) = reply.split_once(" exchange '").unwrap_or((reply, ""));
@@ -159,10 +167,14 @@ fn type_in_refusal(reply: &str, exchange: &str) -> Option<ExchangeType> {
     // Only the broker may declare an exchange with a reserved name.
     let is_built_in = exchange.starts_with("amq.");
 
-    if lacks_plugin || is_built_in || reason.contains("inequivalent arg 'type'") {
+    if lacks_plugin {
+        Some(ExchangeType::NoPlugin)
+    } else if is_built_in || reason.contains("inequivalent arg 'type'") {
         Some(ExchangeType::Ordinary)
     } else if reason.contains("inequivalent arg '") {
         Some(ExchangeType::Delayed)
+    } else if reason.contains("Invalid argument, 'x-delayed-type'") {
+        Some(ExchangeType::Missing)
     } else {
         None
     }
@@ -172,15 +184,26 @@ fn type_in_refusal(reply: &str, exchange: &str) -> Option<ExchangeType> {
 /// of `cause`.
 fn unknown_type_failure(exchange: &str, cause: Failure) -> Failure {
     let message = format!(
-        "exchange `{exchange}` has returned an event with `x-delay`, which it has either delayed \
-         or could not route; events with that header wait until the relay can read its type"
+        "events with `x-delay` wait until the relay can read whether exchange `{exchange}` is a \
+         delayed one"
     );
     let remedy = cause.known_fix().unwrap_or("wait until the relay can open a second connection");
-    let fix = format!(
-        "{remedy}; or, if this is no delayed exchange, bind your consumer's queue and run \
-         `{PARKED_RETRY} --all`"
+    let fix = remedy.to_owned();
+    Failure::new(cause.class(), message).code(UNKNOWN_TYPE_CODE).fix(fix).cause(cause)
+}
+
+/// Builds the failure of the events to a destination at which the ordinary `exchange` has returned
+/// a message with a delay.
+pub(super) fn ambiguous_return_failure(exchange: &str) -> Failure {
+    let message = format!(
+        "exchange `{exchange}` has returned an event with `x-delay`: either no queue is bound for \
+         it, or a delayed exchange behind `{exchange}` has stored it, and would store each retry"
     );
-    Failure::new(cause.class(), message).code(UNKNOWN_TYPE_CODE).in_doubt().fix(fix).cause(cause)
+    let fix = format!(
+        "bind your consumer's queue, or else make the route publish to the delayed exchange \
+         itself; then run `{PARKED_RETRY} --all`"
+    );
+    Failure::fixable(message).code(UNKNOWN_TYPE_CODE).fix(fix)
 }
 
 impl AmqpErrorContext {
@@ -210,11 +233,11 @@ mod tests {
     fn only_a_refusal_that_follows_the_comparison_of_types_proves_a_delayed_exchange() {
         // These replies are those of RabbitMQ 3.10 and 4.2, without their endings.
         for (reply, expected) in [
-            ("COMMAND_INVALID - unknown exchange type 'x-delayed-message'", "Some(Ordinary)"),
-            ("COMMAND_INVALID - invalid exchange type 'x-delayed-message'", "Some(Ordinary)"),
+            ("COMMAND_INVALID - unknown exchange type 'x-delayed-message'", "Some(NoPlugin)"),
+            ("COMMAND_INVALID - invalid exchange type 'x-delayed-message'", "Some(NoPlugin)"),
             ("PRECONDITION_FAILED - inequivalent arg 'type' for exchange 'x'", "Some(Ordinary)"),
             ("PRECONDITION_FAILED - inequivalent arg 'durable' for exchange 'x'", "Some(Delayed)"),
-            ("PRECONDITION_FAILED - Invalid argument, 'x-delayed-type' must be", "None"),
+            ("PRECONDITION_FAILED - Invalid argument, 'x-delayed-type' must be", "Some(Missing)"),
             ("ACCESS_REFUSED - configure access to exchange 'x' in vhost '/' refused", "None"),
             ("ACCESS_REFUSED - configure access to exchange 'inequivalent arg 'a'", "None"),
         ] {

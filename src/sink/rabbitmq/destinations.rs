@@ -18,23 +18,21 @@
 //!
 //! This module does no I/O, and the caller supplies the time.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::create::DeclaredDestinations;
-use super::delayed::ExchangeType;
 use super::deleted_exchanges::DeletedExchanges;
 use super::error;
-use super::message::{Delay, Envelope};
+use super::message::Envelope;
 use super::nacks::NackThrottle;
 use super::probe::PublishProbeResult;
 use super::quarantine::{MAX_TRACKED_NAMES, PublishDecision, Quarantine, probe_or_wait};
 use super::state::Unconfirmed;
 use crate::config::CreateExchanges;
-use crate::primitives::failure::Failure;
 use crate::routing::Destination;
 use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 
@@ -65,10 +63,6 @@ pub(super) struct Destinations {
     /// The destinations that have answered a probe while another was unresponsive, and may use the
     /// shared channel.
     responsive_destinations: HashSet<Arc<str>, foldhash::fast::RandomState>,
-    /// The exchanges that may be [delayed](super::delayed) ones, each with the reason why its type
-    /// is unknown. Messages with a delay are withheld from them, because each retry could add a
-    /// copy.
-    unknown_types: HashMap<Arc<str>, Failure>,
     deleted_exchanges: DeletedExchanges,
 }
 
@@ -173,7 +167,6 @@ impl Destinations {
         self.quarantined_exchanges.end_backoffs(now);
         self.unresponsive.end_backoffs(now);
         self.nacks.clear();
-        self.unknown_types.clear();
     }
 
     /// Marks a message's destination as unresponsive, because the message was unconfirmed when a
@@ -276,24 +269,6 @@ impl Destinations {
         outcome
     }
 
-    /// Returns the reason if a message with this `delay` must wait until its exchange's type is
-    /// known.
-    pub(super) fn withholding_failure(
-        &self,
-        envelope: &Envelope,
-        delay: Option<Delay>,
-    ) -> Option<&Failure> {
-        if delay?.is_droppable { None } else { self.unknown_types.get(&envelope.exchange) }
-    }
-
-    /// Records the result of an inspection of `exchange`.
-    pub(super) fn on_inspected(&mut self, exchange: Arc<str>, exchange_type: &ExchangeType) {
-        match exchange_type {
-            ExchangeType::Unknown(failure) => self.unknown_types.insert(exchange, failure.clone()),
-            ExchangeType::Delayed | ExchangeType::Ordinary => self.unknown_types.remove(&exchange),
-        };
-    }
-
     /// Notes an exchange that has received an event. That matters only if the sink may create it
     /// again.
     fn record_delivery(&self, envelope: &Envelope, outcome: &Outcome) {
@@ -316,7 +291,7 @@ impl Destinations {
     }
 }
 
-fn destination_name(envelope: &Envelope) -> Arc<str> {
+pub(super) fn destination_name(envelope: &Envelope) -> Arc<str> {
     let Envelope { exchange, routing_key, .. } = envelope;
     let exchange = Arc::clone(exchange);
     let routing_key = Arc::clone(routing_key);
@@ -329,6 +304,7 @@ mod tests {
 
     use super::*;
     use crate::config::{Config, SinkConfig};
+    use crate::primitives::failure::Failure;
     use crate::sink::Lane;
 
     // These are the values of `may_probe`.

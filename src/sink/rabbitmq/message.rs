@@ -161,6 +161,8 @@ pub(super) enum InvalidAmqpMessage {
     HasZero(&'static str),
     #[error("it has no exchange")]
     NoExchange,
+    #[error("its `{DELAY_HEADER}` header is not a whole number of milliseconds")]
+    Delay,
 }
 
 impl AmqpMessage {
@@ -207,9 +209,10 @@ impl AmqpMessage {
             frame_size += encoded_size(&event_type);
             properties = properties.with_type(event_type);
         }
-        let (headers, headers_size) = header_table(event)?;
-        // The default exchange is never a delayed one.
-        let may_be_delayed = !exchange.is_empty() && has_valid_delay(&headers);
+        // The default exchange never leads to a delayed one.
+        let may_reach_plugin = !exchange.is_empty();
+        let (headers, headers_size) = header_table(event, may_reach_plugin)?;
+        let may_be_delayed = may_reach_plugin && has_valid_delay(&headers);
         let delay =
             may_be_delayed.then(|| Delay { is_droppable: dropping_routes.contains(&event.route) });
         if headers_size > 0 {
@@ -235,6 +238,10 @@ fn has_valid_delay(headers: &FieldTable) -> bool {
     text.to_string().parse::<u32>().is_ok_and(|millis| millis > 0)
 }
 
+fn is_integer(value: &[u8]) -> bool {
+    str::from_utf8(value).is_ok_and(|text| text.parse::<i64>().is_ok())
+}
+
 /// Converts `text` to a short string. `what` names the text in the error.
 fn to_short_string(what: &'static str, text: &[u8]) -> Result<ShortString, InvalidAmqpMessage> {
     check_short_string(what, text)?;
@@ -253,8 +260,11 @@ fn check_short_string(what: &'static str, text: &[u8]) -> Result<(), InvalidAmqp
 }
 
 /// Returns the event's headers as an AMQP table, and its encoded size. The size is 0 for an empty
-/// table, which is not sent.
-fn header_table(event: &RoutedEvent) -> Result<(FieldTable, usize), InvalidAmqpMessage> {
+/// table, which is not sent. `may_reach_plugin` says whether a delayed exchange may read it.
+fn header_table(
+    event: &RoutedEvent,
+    may_reach_plugin: bool,
+) -> Result<(FieldTable, usize), InvalidAmqpMessage> {
     let mut table = FieldTable::default();
     let mut size = 0;
     let mut insert = |name: &str, value: AMQPValue, value_size: usize| {
@@ -267,6 +277,13 @@ fn header_table(event: &RoutedEvent) -> Result<(FieldTable, usize), InvalidAmqpM
     // The lowercase `content-type` is sent only as a property. Other spellings remain headers too,
     // because consumers may read them there.
     for (name, value) in event.headers.iter().filter(|(name, _)| *name != CONTENT_TYPE) {
+        if may_reach_plugin && name == DELAY_HEADER {
+            // The plugin closes the connection unless the delay is an integer. Null means no delay.
+            let Some(delay) = value else { continue };
+            if !is_integer(delay) {
+                return Err(InvalidAmqpMessage::Delay);
+            }
+        }
         // A null header is encoded as its type tag alone.
         let value_size = value.map_or(0, |value| LONG_PREFIX_BYTES + value.len());
         insert(name, header_value(value), value_size)?;

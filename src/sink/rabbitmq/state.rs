@@ -15,7 +15,8 @@
 //! and another message in flight together. Other lanes do not wait for it.
 //!
 //! A returned message with a [`Delay`] counts as unconfirmed until its exchange has been inspected,
-//! because a [delayed exchange](super::delayed) returns the messages that it stores.
+//! because a [delayed exchange](super::delayed) returns the messages that it stores. The
+//! [`DelayGate`] decides whether such a message may be published at all.
 //!
 //! A closed channel ends its unconfirmed messages without an outcome, so each return to `Open`
 //! reports a reset. The [`Mailbox`] is closed in every other phase.
@@ -33,6 +34,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::delay_gate::{DelayDecision, DelayGate};
 use super::delayed::ExchangeType;
 use super::destinations::Destinations;
 use super::error;
@@ -101,7 +103,7 @@ pub(super) struct PublishState {
     phase: Phase,
     mailbox: Mailbox,
     /// The messages from the relay that are not published yet, oldest first. They are new, or wait
-    /// because of a probe.
+    /// for a probe or an inspection.
     accepted: Vec<AmqpMessage>,
     /// The message of the running probe, if there is one.
     probe: Option<Unconfirmed>,
@@ -116,6 +118,7 @@ pub(super) struct PublishState {
     last_tag: u64,
     /// Knows which destinations fail or need a probe.
     destinations: Destinations,
+    delay_gate: DelayGate,
     /// When the confirm timeout last restarted, because the broker confirmed the oldest message or
     /// unblocked the connection. It is `None` while the broker blocks the connection, and
     /// after a failed attempt to connect.
@@ -147,6 +150,7 @@ impl PublishState {
             unconfirmed: BTreeMap::new(),
             last_tag: 0,
             destinations,
+            delay_gate: DelayGate::default(),
             progress_at: Some(now),
             retries: 0,
             stop_deadline: None,
@@ -186,7 +190,10 @@ impl PublishState {
         match command {
             Command::Recall(reason) if self.mailbox.begin_recall(reason) => self.on_recall(reason),
             Command::Recall(_) => {}
-            Command::RetryNow => self.destinations.end_backoffs(now),
+            Command::RetryNow => {
+                self.destinations.end_backoffs(now);
+                self.delay_gate.on_retry_requested();
+            }
             Command::Stop(at) => {
                 self.stop_deadline.get_or_insert(at.checked_sub(CLOSE_TIME).unwrap_or(now));
             }
@@ -345,13 +352,19 @@ impl PublishState {
         }
 
         let envelope = &message.envelope;
-        if let Some(failure) = self.destinations.withholding_failure(envelope, message.delay) {
-            let outcome = Outcome::Returned(failure.clone());
-            self.report(id, outcome);
-            // The retry is published if the type is known by then.
-            let inspection = Inspection { exchange: Arc::clone(&envelope.exchange), tag: None };
-            self.actions.push(Action::InspectExchange(inspection));
-            return None;
+        if message.delay.is_some_and(|delay| !delay.is_droppable) {
+            if self.delay_gate.start_inspection(&envelope.exchange) {
+                let inspection = Inspection { exchange: Arc::clone(&envelope.exchange), tag: None };
+                self.actions.push(Action::InspectExchange(inspection));
+            }
+            match self.delay_gate.decide(envelope) {
+                DelayDecision::Publish => {}
+                DelayDecision::WaitForType => return Some(message),
+                DelayDecision::Withhold(failure) => {
+                    self.report(id, Outcome::Returned(failure));
+                    return None;
+                }
+            }
         }
 
         let may_probe = self.probe.is_none();
@@ -423,17 +436,28 @@ impl PublishState {
     }
 
     fn on_inspected(&mut self, inspection: Inspection, exchange_type: ExchangeType, now: Instant) {
-        self.destinations.on_inspected(inspection.exchange, &exchange_type);
+        self.delay_gate.on_inspected(inspection.exchange, exchange_type.clone());
         let Some(tag) = inspection.tag else { return };
         let Some((sent, Some(unroutable))) = self.take_unconfirmed(tag, now) else { return };
 
         let is_droppable = sent.delay.is_some_and(|delay| delay.is_droppable);
+        let is_ambiguous = !is_droppable && matches!(exchange_type, ExchangeType::Ordinary);
         let outcome = match exchange_type {
             ExchangeType::Delayed => Outcome::Acknowledged,
-            ExchangeType::Unknown(failure) if !is_droppable => Outcome::Returned(failure),
-            ExchangeType::Unknown(_) | ExchangeType::Ordinary => Outcome::Returned(unroutable),
+            ExchangeType::Unknown(failure) if !is_droppable => {
+                Outcome::Returned(failure.in_doubt())
+            }
+            _ => Outcome::Returned(unroutable),
         };
-        let outcome = self.destinations.on_confirmed(&sent.envelope, outcome, now);
+        let outcome = match self.destinations.on_confirmed(&sent.envelope, outcome, now) {
+            // The failure is transient if the sink will declare a queue that takes the retry.
+            Outcome::Returned(failure)
+                if is_ambiguous && failure.class() != FailureClass::Transient =>
+            {
+                Outcome::Returned(self.delay_gate.on_ambiguous_return(&sent.envelope))
+            }
+            outcome => outcome,
+        };
         self.report(sent.id, outcome);
     }
 
@@ -507,6 +531,7 @@ impl PublishState {
         self.actions.push(Action::Connect(backoff(self.retries, failure.class())));
         self.close_channel(Phase::Connecting(failure));
         self.has_abandoned_probe = false;
+        self.delay_gate.on_disconnected();
     }
 
     /// Enters `Phase::Open`, and tells the relay to enqueue its unfinished deliveries again.

@@ -493,64 +493,180 @@ fn a_stop_waits_for_confirms_until_its_deadline() {
     }
 }
 
-/// Returns the outcome of a message with a delay, which is returned by an exchange of this type.
-fn outcome_of_delayed_message(
-    exchange_type: ExchangeType,
-    delay: Delay,
-    is_probe: bool,
-) -> Outcome {
-    let Model { mut state, mailbox, now, .. } = Model::without_pipelining();
-    let envelope =
-        Envelope { exchange: "x".into(), routing_key: "k".into(), message_id: Bytes::new() };
-    if is_probe {
-        state.destinations.on_confirm_timeout(&envelope);
-    }
-    state.accept(&mut vec![AmqpMessage {
-        id: DeliveryId(1),
-        lane: Lane(1),
-        envelope: envelope.clone(),
-        properties: lapin::BasicProperties::default(),
-        body: Bytes::new(),
-        delay: Some(delay),
-    }]);
+/// Drives a state machine with messages to the exchange `x`, for the tests of delays.
+struct DelayScript {
+    state: PublishState,
+    mailbox: Mailbox,
+    now: Instant,
+}
 
-    let mut actions = Vec::new();
-    state.next_actions(now, &mut actions);
-    let unroutable = Failure::fixable("returned").code(NO_ROUTE);
-    if let Some(Action::Publish(tag, _)) = actions.pop() {
-        state.on_event(BrokerEvent::Returned(envelope, unroutable), now);
-        state.on_event(BrokerEvent::Confirmed { tag, is_ack: true }, now);
-    } else {
-        let result = PublishProbeResult::ExchangeAccepts(Outcome::Returned(unroutable));
-        state.on_event(BrokerEvent::Probed(result), now);
+/// The delay of a message whose route does not have `unroutable: drop`.
+const DELAY: Option<Delay> = Some(Delay { is_droppable: false });
+
+fn envelope_to_x() -> Envelope {
+    Envelope { exchange: "x".into(), routing_key: "k".into(), message_id: Bytes::new() }
+}
+
+fn unknown_type() -> ExchangeType {
+    ExchangeType::Unknown(Failure::fixable("denied").code("unknown"))
+}
+
+impl DelayScript {
+    fn new() -> Self {
+        let Model { state, mailbox, now, .. } = Model::without_pipelining();
+        Self { state, mailbox, now }
     }
 
-    state.next_actions(now, &mut actions);
-    let Some(Action::InspectExchange(inspection)) = actions.pop() else { panic!("no inspection") };
-    state.on_event(BrokerEvent::Inspected(inspection, exchange_type), now);
-    state.flush();
-    let mut updates = Vec::new();
-    mailbox.take(&mut updates);
-    let [SinkUpdate::Outcome(_, outcome)] = updates.as_slice() else { panic!("{updates:?}") };
-    outcome.clone()
+    fn enqueue(&mut self, id: u64, lane: u64, delay: Option<Delay>) {
+        self.state.accept(&mut vec![AmqpMessage {
+            id: DeliveryId(id),
+            lane: Lane(lane),
+            envelope: envelope_to_x(),
+            properties: lapin::BasicProperties::default(),
+            body: Bytes::new(),
+            delay,
+        }]);
+    }
+
+    fn take_actions(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
+        self.state.next_actions(self.now, &mut actions);
+        actions
+    }
+
+    /// Names the next actions, with the ID of each published message.
+    fn describe_actions(&mut self) -> Vec<String> {
+        let describe = |action: Action| match action {
+            Action::Publish(_, message) => format!("publish {}", message.id.0),
+            Action::InspectExchange(_) => "inspect".to_owned(),
+            other => format!("{other:?}"),
+        };
+        self.take_actions().into_iter().map(describe).collect()
+    }
+
+    /// Answers an inspection that was started before a message was published.
+    fn answer(&mut self, exchange_type: ExchangeType) {
+        let inspection = Inspection { exchange: "x".into(), tag: None };
+        self.state.on_event(BrokerEvent::Inspected(inspection, exchange_type), self.now);
+    }
+
+    /// Lets the broker return the next message, and then reveal this type.
+    fn return_next_message(&mut self, exchange_type: ExchangeType) {
+        let now = self.now;
+        let unroutable = Failure::fixable("returned").code(NO_ROUTE);
+        if let Some(Action::Publish(tag, _)) = self.take_actions().pop() {
+            self.state.on_event(BrokerEvent::Returned(envelope_to_x(), unroutable), now);
+            self.state.on_event(BrokerEvent::Confirmed { tag, is_ack: true }, now);
+        } else {
+            let result = PublishProbeResult::ExchangeAccepts(Outcome::Returned(unroutable));
+            self.state.on_event(BrokerEvent::Probed(result), now);
+        }
+
+        let Some(Action::InspectExchange(inspection)) = self.take_actions().pop() else {
+            panic!("no inspection");
+        };
+        self.state.on_event(BrokerEvent::Inspected(inspection, exchange_type), now);
+    }
+
+    /// Takes the only outcome. Returns its failure, or `None` for an acknowledgement.
+    fn take_failure(&mut self) -> Option<Failure> {
+        self.state.flush();
+        let mut updates = Vec::new();
+        self.mailbox.take(&mut updates);
+        match updates.as_slice() {
+            [SinkUpdate::Outcome(_, Outcome::Acknowledged)] => None,
+            [SinkUpdate::Outcome(_, Outcome::Returned(failure))] => Some(failure.clone()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn reconnect(&mut self) {
+        self.state.on_event(BrokerEvent::ConnectionLost(Failure::transient("lost")), self.now);
+        self.take_actions();
+        self.state.on_event(BrokerEvent::Connected(LIMITS), self.now);
+        self.mailbox.take(&mut Vec::new());
+    }
 }
 
 #[test]
 fn a_return_is_a_delivery_only_if_the_exchange_is_a_delayed_one() {
-    let unknown = || ExchangeType::Unknown(Failure::fixable("denied").code("unknown"));
     for is_probe in [false, true] {
         for (exchange_type, is_droppable, expected_code) in [
             (ExchangeType::Delayed, false, None),
             (ExchangeType::Delayed, true, None),
-            (ExchangeType::Ordinary, false, Some(NO_ROUTE)),
-            (unknown(), false, Some("unknown")),
-            (unknown(), true, Some(NO_ROUTE)),
+            (ExchangeType::NoPlugin, false, Some(NO_ROUTE)),
+            (ExchangeType::Missing, false, Some(NO_ROUTE)),
+            (ExchangeType::Ordinary, false, Some("exchange_type")),
+            (ExchangeType::Ordinary, true, Some(NO_ROUTE)),
+            (unknown_type(), false, Some("unknown")),
+            (unknown_type(), true, Some(NO_ROUTE)),
         ] {
-            match outcome_of_delayed_message(exchange_type, Delay { is_droppable }, is_probe) {
-                Outcome::Returned(failure) => assert_eq!(failure.error_code(), expected_code),
-                Outcome::Acknowledged => assert_eq!(expected_code, None),
-                other => panic!("{other:?}"),
+            let mut script = DelayScript::new();
+            // This older answer must not settle the message.
+            script.answer(ExchangeType::Delayed);
+            if is_probe {
+                script.state.destinations.on_confirm_timeout(&envelope_to_x());
             }
+            script.enqueue(1, 1, Some(Delay { is_droppable }));
+            script.return_next_message(exchange_type);
+            let failure = script.take_failure();
+            assert_eq!(failure.as_ref().and_then(Failure::error_code), expected_code);
         }
     }
+}
+
+#[test]
+fn a_delayed_message_and_its_lane_wait_for_one_inspection() {
+    // A missing exchange is published to as well, so that it is reported or created.
+    for exchange_type in [ExchangeType::Delayed, ExchangeType::Missing] {
+        let mut script = DelayScript::new();
+        script.enqueue(1, 1, DELAY);
+        script.enqueue(2, 1, None);
+        script.enqueue(3, 2, DELAY);
+        script.enqueue(4, 3, None);
+        assert_eq!(script.describe_actions(), ["inspect", "publish 4"]);
+        assert!(script.take_actions().is_empty());
+
+        script.answer(exchange_type);
+        assert_eq!(script.describe_actions(), ["publish 1", "publish 2", "publish 3"]);
+    }
+}
+
+#[test]
+fn an_inspection_that_has_lost_its_connection_starts_again() {
+    let mut script = DelayScript::new();
+    for id in [1, 2] {
+        script.enqueue(id, 1, DELAY);
+        assert_eq!(script.describe_actions(), ["inspect"]);
+        script.reconnect();
+    }
+}
+
+#[test]
+fn only_a_droppable_message_is_published_while_the_type_is_unknown() {
+    let mut script = DelayScript::new();
+    script.answer(unknown_type());
+    script.enqueue(1, 1, DELAY);
+    script.enqueue(2, 2, Some(Delay { is_droppable: true }));
+    assert_eq!(script.describe_actions(), ["inspect", "publish 2"]);
+    assert!(!script.take_failure().unwrap().is_in_doubt());
+}
+
+#[test]
+fn a_delayed_message_that_an_ordinary_exchange_has_returned_is_repeated_only_on_request() {
+    let mut script = DelayScript::new();
+    script.answer(ExchangeType::Ordinary);
+    script.enqueue(1, 1, DELAY);
+    script.return_next_message(ExchangeType::Ordinary);
+    assert!(script.take_failure().unwrap().is_in_doubt());
+
+    script.reconnect();
+    script.answer(ExchangeType::Ordinary);
+    script.enqueue(2, 1, DELAY);
+    assert!(script.take_actions().is_empty());
+    assert_eq!(script.take_failure().unwrap().error_code(), Some("exchange_type"));
+
+    script.state.on_command(Command::RetryNow, script.now);
+    script.enqueue(3, 1, DELAY);
+    assert_eq!(script.describe_actions(), ["publish 3"]);
 }

@@ -16,6 +16,8 @@ use crate::support::{Message, QueueKind, Rabbit, RabbitReader, RabbitVersion};
 on_rabbitmq!(
     a_delayed_exchange_gets_each_event_once,
     an_event_is_not_repeated_while_the_type_of_its_exchange_is_unknown,
+    an_event_that_an_ordinary_exchange_may_have_passed_on_is_not_repeated,
+    a_delay_that_is_no_integer_is_never_published,
 );
 on_each_rabbitmq!(an_unroutable_event_with_a_delay_waits_for_a_binding_of_its_ordinary_exchange);
 
@@ -49,8 +51,39 @@ async fn an_event_is_not_repeated_while_the_type_of_its_exchange_is_unknown(
 
     rabbit.allow_everything();
     driver.run_until_settled().await;
-    // Only the first attempt and the last were published.
-    assert_eq!(read_mail(&rabbit).await, ["1", "1", "2"]);
+    assert_eq!(read_mail(&rabbit).await, ["1", "2"]);
+    driver.stop().await;
+}
+
+async fn an_event_that_an_ordinary_exchange_may_have_passed_on_is_not_repeated(
+    version: RabbitVersion,
+) {
+    let rabbit = Rabbit::create(version, "delayed");
+    // The proxy returns the message too, but does not show a direct exchange as a delayed one.
+    rabbit.create_exchange("reminders", "direct", json!({}));
+    rabbit.create_queue("mail", QueueKind::Classic, json!({}));
+    rabbit.bind("reminders", "mail", "order");
+    rabbit.allow_everything();
+    let mut driver = start_behind_proxy(&rabbit).await;
+
+    driver.push([delayed_event("1")]);
+    driver.run_until("three retries", |driver| driver.returned_count("exchange_type") > 3).await;
+    assert_eq!(read_mail(&rabbit).await, ["1"]);
+    driver.stop().await;
+}
+
+async fn a_delay_that_is_no_integer_is_never_published(version: RabbitVersion) {
+    let rabbit = create_unbound_exchange(version);
+    rabbit.bind("reminders", "mail", "order");
+    // The proxy would return a message that had the header, even with a null value.
+    let mut driver = start_behind_proxy(&rabbit).await;
+
+    let delays = [Some("5s"), Some("1500.0"), Some(""), None];
+    driver.push(delays.map(|delay| event_with_delay("1", delay)));
+    driver.run_until_settled().await;
+    assert_eq!(driver.poison.len(), 3, "{:?}", driver.poison);
+    assert!(driver.returned.is_empty(), "{:?}", driver.returned);
+    assert_eq!(read_mail(&rabbit).await, ["1"]);
     driver.stop().await;
 }
 
@@ -90,9 +123,13 @@ fn plain_event(id: &'static str) -> RoutedEvent {
 }
 
 fn delayed_event(id: &'static str) -> RoutedEvent {
+    event_with_delay(id, Some("1000"))
+}
+
+fn event_with_delay(id: &'static str, delay: Option<&'static str>) -> RoutedEvent {
     let headers = Headers {
         names: Arc::new([Box::from("x-delay")]),
-        values: [(0, Some(Bytes::from("1000")))].into_iter().collect(),
+        values: [(0, delay.map(Bytes::from))].into_iter().collect(),
     };
     RoutedEvent { headers, ..plain_event(id) }
 }
