@@ -65,7 +65,8 @@ impl TopologyFixes {
     pub fn bind_queue(&self, exchange: &str) -> String {
         format!(
             "bind your consumer's queue: `{}` (on a topic exchange, the key `#` matches every \
-             event; a headers exchange ignores the key, and matches the binding's arguments); {OR_DROP}",
+             event; a headers exchange matches the binding's arguments instead, which must be \
+             strings, because the relay sends headers as text); {OR_DROP}",
             self.bind_command(exchange, "KEY")
         )
     }

@@ -42,7 +42,11 @@ pub(super) fn check(
                     "routing key `{routing_key}` of exchange `{exchange}` is not checked: \
                      exchanges of type `{kind}` do not route by key alone"
                 );
-                let fix = "send a test event, and see whether it reaches your consumer's queue";
+                let mut fix = "send a test event, and see whether it reaches your consumer's queue"
+                    .to_owned();
+                if kind == "headers" {
+                    fix += "; its binding needs strings, because the relay sends headers as text";
+                }
                 unchecked.push(Finding::ok(subject, message).fix(fix));
             }
             RoutingOutcome::Unroutable if optional.contains(destination) => {
@@ -83,6 +87,7 @@ pub(super) fn check(
             .push(unbound_error(subject, exchange, &routing_keys).fix(fixes.bind_queue(exchange)));
     }
     findings.extend(truncate_with_count(errors));
+    findings.extend(truncate_with_count(indirect_delay_warnings(subject, topology, targets)));
     findings.extend(truncate_with_count(unchecked));
     findings.extend(truncate_with_count(dropped));
 
@@ -148,6 +153,28 @@ fn check_template(
         return Some(Finding::warning(subject, message).fix(fixes.bind_queue(exchange)));
     }
     note("missing bindings that no existing row needs")
+}
+
+/// Warns of each route that reaches a delayed exchange through an ordinary one, where the sink
+/// cannot tell a stored event from an unroutable one.
+fn indirect_delay_warnings(subject: &str, topology: &Topology, targets: &[Target]) -> Vec<Finding> {
+    let mut warnings = Vec::new();
+    for target in targets {
+        for entry in topology.exchanges_named(&target.exchange) {
+            let Some(delayed) = topology.delayed_exchange_behind(&entry, &target.routing_key)
+            else {
+                continue;
+            };
+            let message = format!(
+                "route {} reaches the delayed exchange `{delayed}` through `{entry}`: an event with \
+                 `x-delay` counts as undelivered unless a queue also takes it at once",
+                target.route_number
+            );
+            let fix = format!("publish the events with `x-delay` to `{delayed}` directly");
+            warnings.push(Finding::warning(subject, message).fix(fix));
+        }
+    }
+    warnings
 }
 
 fn missing_error(subject: &str, exchange: &str, fixes: &TopologyFixes) -> Finding {
@@ -282,6 +309,24 @@ mod tests {
         error    s: exchange `gone` does not exist
         note     s: route 1: queues that no existing row names are not checked
         ");
+    }
+
+    #[test]
+    fn a_delayed_exchange_behind_an_ordinary_one_is_reported() {
+        let exchange = |name: &str, kind: &str, arguments: Value| json!({"name": name, "type": kind, "durable": true, "arguments": arguments});
+        let events = exchange("events", "topic", json!({"alternate-exchange": "later"}));
+        let later = exchange("later", "x-delayed-message", json!({"x-delayed-type": "fanout"}));
+        let topology = topology(json!([events, later]), json!([]), json!([]));
+        let target = |exchange: &str| Target {
+            route_number: 1,
+            exchange: Name::Exact(exchange.to_owned()),
+            routing_key: Name::Exact("k".to_owned()),
+            is_dead_letter: false,
+            drops_unroutable: false,
+        };
+        let warnings = indirect_delay_warnings("s", &topology, &["events", "later"].map(target));
+        let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
+        assert!(warning.message.contains("`later` through `events`"), "{warning:?}");
     }
 
     #[test]

@@ -80,6 +80,7 @@ impl Reachable {
         for exchange in self.exchanges.iter().filter_map(|name| topology.exchanges.get(name)) {
             findings.extend(transient_exchange_warning(subject, exchange));
             findings.extend(header_type_warnings(subject, topology, &exchange.name));
+            findings.extend(delayed_topic_note(subject, exchange));
             findings.extend(hidden_policy_note(subject, topology, exchange));
         }
 
@@ -212,6 +213,21 @@ fn header_type_warnings(subject: &str, topology: &Topology, exchange: &str) -> V
         findings.push(Finding::warning(subject, message).fix(fix));
     }
     findings
+}
+
+/// Notes a bug of the delayed exchange's plugin (its issue 323), which the bindings do not reveal.
+fn delayed_topic_note(subject: &str, exchange: &Exchange) -> Option<Finding> {
+    if !exchange.is_delayed_topic() {
+        return None;
+    }
+    let message = format!(
+        "delayed exchange `{}` has the type `topic`, with which some versions of the plugin drop \
+         every event",
+        exchange.name
+    );
+    let fix = "send a test event; if it does not arrive, use `direct` or `fanout` as \
+               `x-delayed-type`";
+    Some(Finding::ok(subject, message).fix(fix))
 }
 
 /// Notes that the policy of `exchange`, which may give it an alternate exchange, is unknown.

@@ -3,7 +3,8 @@
 //!
 //! This module does no I/O: `management` reads the objects from the broker. It follows RabbitMQ's
 //! rules for direct, fanout and topic exchanges. A consistent hash exchange counts as a fanout,
-//! because it has a queue for any key. For other types (headers, plugins), every binding may match.
+//! because it has a queue for any key. A delayed exchange routes as the type that it wraps. For
+//! other types (headers, plugins), every binding may match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use crate::admin::check::key_order::HashInput;
 use crate::config::CreateExchanges;
 
 const CONSISTENT_HASH: &str = "x-consistent-hash";
+const DELAYED: &str = "x-delayed-message";
 
 /// An exchange as the management API shows it.
 #[derive(Clone, Debug, Deserialize)]
@@ -220,14 +222,15 @@ impl Topology {
             }
             let Some(exchange) = self.exchanges.get(name) else { continue };
             reach.exchanges.insert(name.to_owned());
-            if !matches!(exchange.kind.as_str(), "direct" | "topic" | "fanout" | CONSISTENT_HASH) {
-                reach.unknown_type.get_or_insert_with(|| exchange.kind.clone());
+            let kind = exchange.routing_kind();
+            if !matches!(kind, "direct" | "topic" | "fanout" | CONSISTENT_HASH) {
+                reach.unknown_type.get_or_insert_with(|| kind.to_owned());
             }
 
             let mut routes_some = false;
             let mut routes_all = false;
             for binding in self.bindings_of(name) {
-                let Some((matching_keys, matches_all)) = binding.pass(&exchange.kind, &key) else {
+                let Some((matching_keys, matches_all)) = binding.pass(kind, &key) else {
                     continue;
                 };
                 routes_some = true;
@@ -259,9 +262,24 @@ impl Topology {
         }
     }
 
+    /// Returns a delayed exchange to which `entry` can pass the messages with `routing_key`, unless
+    /// `entry` is a delayed one itself.
+    pub(super) fn delayed_exchange_behind(
+        &self,
+        entry: &str,
+        routing_key: &Name,
+    ) -> Option<String> {
+        let is_delayed = |name: &str| self.exchanges.get(name).is_some_and(|it| it.kind == DELAYED);
+        if is_delayed(entry) {
+            return None;
+        }
+        self.reach(entry, routing_key).exchanges.into_iter().find(|name| is_delayed(name))
+    }
+
     /// Returns what the exchange `name` hashes, if it is a consistent hash exchange.
     pub(super) fn hash_input(&self, name: &str) -> Option<HashInput> {
-        let exchange = self.exchanges.get(name).filter(|it| it.kind == CONSISTENT_HASH)?;
+        let exchange =
+            self.exchanges.get(name).filter(|it| it.routing_kind() == CONSISTENT_HASH)?;
         let argument =
             |key: &str| exchange.arguments.get(key).and_then(Value::as_str).map(str::to_owned);
         let header = argument("hash-header").map(HashInput::Header);
@@ -273,7 +291,7 @@ impl Topology {
     /// `name` compares a header, if it is a headers exchange.
     pub(super) fn non_text_header_conditions(&self, name: &str) -> Vec<(&str, &str, &Value)> {
         let mut conditions = Vec::new();
-        if self.exchanges.get(name).is_none_or(|exchange| exchange.kind != "headers") {
+        if self.exchanges.get(name).is_none_or(|exchange| exchange.routing_kind() != "headers") {
             return conditions;
         }
         for binding in self.bindings_of(name) {
@@ -304,6 +322,20 @@ impl Topology {
         let own = exchange.arguments.get("alternate-exchange").and_then(Value::as_str);
         let by_policy = || self.alternate_exchanges.get(exchange.policy.as_ref()?)?.as_deref();
         own.or_else(by_policy)
+    }
+}
+
+impl Exchange {
+    pub(super) fn is_delayed_topic(&self) -> bool {
+        self.kind == DELAYED && self.routing_kind() == "topic"
+    }
+
+    /// Returns the type whose rules this exchange routes by.
+    fn routing_kind(&self) -> &str {
+        match self.arguments.get("x-delayed-type").and_then(Value::as_str) {
+            Some(wrapped) if self.kind == DELAYED => wrapped,
+            _ => &self.kind,
+        }
     }
 }
 
@@ -393,6 +425,19 @@ mod tests {
         assert_eq!(topology.route("", "a"), to_queues(&["a"]), "the default exchange");
         assert_eq!(topology.route("", "c"), RoutingOutcome::Unroutable);
         assert_eq!(topology.route("gone", "x"), RoutingOutcome::NoExchange);
+    }
+
+    #[test]
+    fn a_delayed_exchange_routes_as_the_type_that_it_wraps() {
+        let mut all_exchanges = exchanges(&[("T", DELAYED), ("H", DELAYED)]);
+        all_exchanges[0].arguments = serde_json::json!({"x-delayed-type": "topic"});
+        all_exchanges[1].arguments = serde_json::json!({"x-delayed-type": CONSISTENT_HASH});
+        let bound = bindings(&[("T", "order.*", "q")]);
+        let policies = Vec::new();
+        let topology = Topology::new(all_exchanges, queues(&["q"]), bound, policies);
+        assert_eq!(topology.route("T", "order.due"), to_queues(&["q"]));
+        assert_eq!(topology.route("T", "payment.due"), RoutingOutcome::Unroutable);
+        assert!(topology.hash_input("H").is_some());
     }
 
     #[test]

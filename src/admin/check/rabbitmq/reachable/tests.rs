@@ -110,3 +110,11 @@ fn a_queue_whose_policies_are_not_shown_gets_a_note() {
     );
     assert_one_remark(&found, "does not show them: q");
 }
+
+#[test]
+fn a_delayed_topic_exchange_gets_a_note() {
+    let mut delayed = exchange("events", "x-delayed-message");
+    delayed["arguments"] = json!({"x-delayed-type": "topic"});
+    let found = remarks("", &[delayed], &[queue("q", &json!({}))], &[binding("events", "#", "q")]);
+    assert_one_remark(&found, "some versions of the plugin drop");
+}
