@@ -5,7 +5,7 @@ inhibit_rules:
 
   # The consequences of an unreachable broker or a halt.
   - source_matchers:
-      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted)"
+      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted|SynchronousWalsender)"
       - severity = "critical"
     target_matchers:
       - alertname =~ "Pgoutbox(NothingDelivered|NoRelayActive|WindowFull|SlotInactive)"
@@ -26,7 +26,7 @@ inhibit_rules:
     equal: [relay, shard, instance]
   # Every measure of the same delay.
   - source_matchers:
-      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted|NothingDelivered|NoRelayActive|WindowFull)"
+      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted|PublicationGap|SynchronousWalsender|NothingDelivered|NoRelayActive|WindowFull)"
       - severity = "critical"
     target_matchers:
       - alertname =~ "Pgoutbox(Backlog|Lag|SlotLagBytes|SlotLagSeconds|PositionStuck|PublishErrors|Parked|ScheduleOverdue)"
@@ -35,7 +35,7 @@ inhibit_rules:
   # The Prometheus rules raise PgoutboxNoRelayActive and PgoutboxShardInactive once for a whole relay, without `shard` and
   # `instance`. The following rules repeat those above for that case. `instance = ""` excludes the built-in alerts.
   - source_matchers:
-      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted)"
+      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted|SynchronousWalsender)"
       - severity = "critical"
     target_matchers:
       - alertname = "PgoutboxNoRelayActive"
@@ -59,7 +59,7 @@ inhibit_rules:
   # A built-in alert can get a `job` from `alerts.labels` and still have no `namespace`. The following rules repeat the last three
   # for such an alert, which matches its relay in any namespace.
   - source_matchers:
-      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted)"
+      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted|SynchronousWalsender)"
       - severity = "critical"
       - namespace = ""
     target_matchers:

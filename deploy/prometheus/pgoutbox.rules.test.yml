@@ -1713,10 +1713,11 @@ tests:
         values: "0 1x39 0x20"
       - series: 'pgoutbox_manual_table_gaps{job="pgoutbox", instance="a:7432", relay="orders"}'
         values: "0 0 1x59"
+      # The slot omits the events of the only table, so none of them waits in the window.
       - series: 'pgoutbox_window_full{job="pgoutbox", instance="a:7432", relay="orders"}'
-        values: "0 1x39 0x20"
+        values: "0x60"
       - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
-        values: "5x40 0x20"
+        values: "0x60"
       - series: 'pgoutbox_events_delivered_total{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
         values: "7x60"
     alert_rule_test:
@@ -1742,6 +1743,36 @@ tests:
               summary: "orders: table gaps that need an operator: 1"
               description: "Rows of these tables wait for an operator, or may have been missed. `pgoutbox status` names the tables, the row counts and the commands to run."
               runbook_url: docs/runbooks/table-gap.md
+  - name: a stop of all tables pages during a publication gap
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_publication_gap{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1x60"
+      - series: 'pgoutbox_state{job="pgoutbox", instance="a:7432", relay="orders", state="halted"}'
+        values: "1x60"
+      - series: 'pgoutbox_window_full{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0x40 1x19"
+      - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "5x60"
+      - series: 'pgoutbox_events_delivered_total{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "7x60"
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: PgoutboxNothingDelivered
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders}
+            exp_annotations:
+              summary: "orders has delivered nothing for five minutes, and 5 events are waiting"
+              description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
+              runbook_url: docs/runbooks/nothing-delivered.md
+      - eval_time: 12m
+        alertname: PgoutboxWindowFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders}
+            exp_annotations:
+              summary: "orders: the window is full of undeliverable events"
+              description: "Reading has stopped until the oldest event is settled or parked. Run pgoutbox status to identify it."
+              runbook_url: docs/runbooks/window-full.md
   - name: a lost slot pages once, also while the monitor lags behind the recovery
     interval: 15s
     input_series:

@@ -145,7 +145,7 @@ groups:
           unless
           min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
           unless on (namespace, job, instance, relay, shard)
-          max_over_time(ALERTS{alertname=~"Pgoutbox(PublicationGap|Halted)", alertstate="firing", severity="critical"}[1m])
+          max_over_time(ALERTS{alertname="PgoutboxHalted", alertstate="firing", severity="critical"}[1m])
           unless on (namespace, job, instance, relay, shard)
           (
             max_over_time(ALERTS{alertname="PgoutboxBrokerUnreachable", alertstate="firing", severity="critical"}[1m])
@@ -168,7 +168,7 @@ groups:
           unless
           min without (sink) (pgoutbox_sink_paused) == 1
           unless on (namespace, job, instance, relay, shard)
-          max_over_time(ALERTS{alertname=~"Pgoutbox(PublicationGap|SynchronousWalsender|Halted|WindowFull)", alertstate="firing", severity="critical"}[1m])
+          max_over_time(ALERTS{alertname=~"Pgoutbox(SynchronousWalsender|Halted|WindowFull)", alertstate="firing", severity="critical"}[1m])
           unless on (namespace, job, instance, relay, shard)
           (
             max_over_time(ALERTS{alertname="PgoutboxBrokerUnreachable", alertstate="firing", severity="critical"}[1m])

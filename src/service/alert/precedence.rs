@@ -4,7 +4,8 @@
 //! fires as soon as that alert is resolved. A rule that is disabled, pending or less than critical
 //! holds nothing back, so an incident always has a page. Custom rules take no part in this.
 //!
-//! The rules in `deploy/prometheus` make the same decisions.
+//! The rules in `deploy/prometheus` make the same decisions, except that they cannot see why a
+//! relay has halted.
 
 use crate::config::{AlertRule, Severity};
 use crate::postgres::monitor::SlotStatistics;
@@ -30,17 +31,11 @@ const CAUSES: [(&str, &[&str]); 7] = [
     (WAL_STATUS_EXTENDED, &[HALTED]),
     (WAL_STATUS_UNRESERVED, &[HALTED]),
     (NO_RELAY_ACTIVE, &[SYNCHRONOUS_WALSENDER, BROKER_UNREACHABLE, HALTED]),
-    (WINDOW_FULL, &[PUBLICATION_GAP, BROKER_UNREACHABLE, HALTED]),
+    // A publication gap leaves the other tables running, so it does not explain these two.
+    (WINDOW_FULL, &[BROKER_UNREACHABLE, HALTED]),
     (
         NOTHING_DELIVERED,
-        &[
-            PUBLICATION_GAP,
-            SYNCHRONOUS_WALSENDER,
-            BROKER_UNREACHABLE,
-            HALTED,
-            NO_RELAY_ACTIVE,
-            WINDOW_FULL,
-        ],
+        &[SYNCHRONOUS_WALSENDER, BROKER_UNREACHABLE, HALTED, NO_RELAY_ACTIVE, WINDOW_FULL],
     ),
 ];
 
@@ -65,6 +60,12 @@ pub(super) fn holds_back(firing: &AlertRule, rule: &AlertRule, readings: &Readin
     match (firing.name.as_str(), rule.name.as_str()) {
         // While another sink is connected, the outage does not explain why everything has stopped.
         (BROKER_UNREACHABLE, _) => readings.relay.sinks.iter().all(|sink| !sink.connected),
+        // Any other cause of the halt is an incident of its own.
+        (PUBLICATION_GAP, HALTED) => {
+            let relay = &readings.relay;
+            let gap = relay.publication_gap.as_ref();
+            gap.is_some_and(|gap| relay.state.reason() == Some(gap.reason.as_str()))
+        }
         // A slot that can still be saved needs an action of its own.
         (_, WAL_STATUS_EXTENDED | WAL_STATUS_UNRESERVED) => {
             readings.monitor.slot.as_ref().is_some_and(SlotStatistics::is_lost)

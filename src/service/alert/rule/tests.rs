@@ -291,9 +291,14 @@ fn halted(ownership: Ownership) -> Readings {
     }
 }
 
+/// Returns the readings of a relay whose only table was replaced. The slot omits that table's
+/// events, so none of them waits in the window.
 fn replaced_table() -> Readings {
     let mut readings = halted(Ownership::Owner);
-    let gap = serde_json::json!({"reason": "the table is not published", "fix": "publish it"});
+    readings.seconds_since_delivery = 0.0;
+    let reason = "the table is not published";
+    readings.relay.state = State::Halted { reason: reason.to_owned(), fix: None };
+    let gap = serde_json::json!({"reason": reason, "fix": "publish it"});
     readings.relay.publication_gap = Some(serde_json::from_value(gap).unwrap());
     readings.monitor.gaps = vec![TableGap { fix: Some("init".to_owned()), ..TableGap::default() }];
     readings
@@ -314,8 +319,20 @@ fn a_replaced_table_pages_once_and_what_outlasts_its_repair_pages_then() {
 
     readings.relay.publication_gap = None;
     readings.relay.state = State::Streaming;
-    readings.seconds_since_delivery = 0.0;
     assert_eq!(rules.pages(&readings), ["PgoutboxTableGap"]);
+}
+
+#[test]
+fn another_incident_pages_during_a_publication_gap() {
+    let mut rules = DefaultRules::with("[]");
+    let mut readings = replaced_table();
+    assert_eq!(rules.pages(&readings), ["PgoutboxPublicationGap"]);
+
+    readings.seconds_since_delivery = 3600.0;
+    assert_eq!(rules.pages(&readings), ["PgoutboxNothingDelivered"]);
+
+    readings.relay.state = State::Halted { reason: "a wrong password".to_owned(), fix: None };
+    assert_eq!(rules.pages(&readings), ["PgoutboxHalted"]);
 }
 
 #[test]

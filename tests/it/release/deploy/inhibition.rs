@@ -48,6 +48,17 @@ fn prometheus_alerts_are_inhibited_like_the_built_in_alerts() {
 }
 
 #[test]
+fn a_cause_that_holds_back_the_halt_inhibits_the_warnings_in_its_place() {
+    let alerts = built_in_alerts(ORDERS);
+    let pairs = inhibitions(&alerts, &alerts);
+    assert!(pairs.contains("PgoutboxPublicationGap inhibits PgoutboxSlotLagBytes"));
+    assert!(pairs.contains("PgoutboxSynchronousWalsender inhibits PgoutboxSlotLagBytes"));
+    assert!(pairs.contains("PgoutboxSynchronousWalsender inhibits PgoutboxSlotInactive"));
+    // Other tables are delivered during a publication gap, so their stop is another incident.
+    assert!(!pairs.contains("PgoutboxPublicationGap inhibits PgoutboxNothingDelivered"));
+}
+
+#[test]
 fn a_prometheus_alert_inhibits_nothing_in_another_relay_job_or_namespace() {
     let sources = prometheus_alerts(ORDERS);
     for other in [
