@@ -304,37 +304,32 @@ impl Table {
     }
 
     /// Like [`Self::select_fix`], with all that a relay in WAL mode needs on the table.
-    pub fn streaming_fix(&self, role: &str) -> String {
-        let status_column = self.config.mark.as_ref().map(|mark| mark.column.as_str());
-        self.grants_fix(role, status_column)
-    }
-
-    /// Like [`Self::select_fix`], with all that a relay that polls needs on the table.
-    pub fn polling_fix(&self, role: &str) -> String {
-        let status = self.polling_status_column().ok().flatten();
-        self.grants_fix(role, status.as_ref().map(|status| status.column.as_str()))
-    }
-
+    ///
     /// A role without `SELECT` usually has no privilege at all, as on a table that a migration has
-    /// replaced. The fix then also lets it mark, delete and insert rows, as far as it must.
-    fn grants_fix(&self, role: &str, status_column: Option<&str>) -> String {
+    /// replaced. The fix then leaves the remaining grants to `init`.
+    pub fn streaming_fix(&self, role: &str) -> String {
+        self.with_init_for_jobs(self.select_fix(role))
+    }
+
+    /// Like [`Self::streaming_fix`], for a relay that polls. The right to update a status column
+    /// has its own statement, because a table that is no longer configured needs it too.
+    pub fn polling_fix(&self, role: &str) -> String {
         let mut fix = self.select_fix(role);
-        if self.has_select_privilege {
+        if let Ok(Some(status)) = self.polling_status_column()
+            && !self.has_select_privilege
+        {
+            fix += &format!(", `{}`", mark_grant_sql(&self.name, &status.column, role));
+        }
+        self.with_init_for_jobs(fix)
+    }
+
+    fn with_init_for_jobs(&self, fix: String) -> String {
+        let TableConfig { mark, retention, schedule, .. } = &self.config;
+        let has_jobs = mark.is_some() || retention.is_some() || schedule.is_some();
+        if self.has_select_privilege || !has_jobs {
             return fix;
         }
-
-        let table = self.name.sql();
-        let grantee = escape_identifier(role);
-        if let Some(column) = status_column {
-            fix += &format!(", `{}`", mark_grant_sql(&self.name, column, role));
-        }
-        if self.config.retention.is_some() {
-            fix += &format!(", `GRANT DELETE ON {table} TO {grantee}`");
-        }
-        if self.config.schedule.is_some() {
-            fix += &format!(", `GRANT INSERT ON {table} TO {grantee}`");
-        }
-        fix
+        format!("{fix}, then `{INIT} --url ADMIN` for any other grant")
     }
 
     fn column(&self, name: &str) -> Option<&TableColumn> {
