@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 use super::marks::mark_where;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{
-    Connector, HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState,
+    Connector, HasSqlState as _, LOCK_NOT_AVAILABLE, RenewedSession, Settings, SqlSession, SqlState,
 };
 use crate::postgres::state::State;
 use crate::postgres::store::parked::{EpochClaim, parked_ids_sql};
@@ -85,11 +85,7 @@ impl RowMarker {
         loop {
             if let Err(failure) = self.mark_until_idle(&mut connection, &rows_processed).await {
                 debug!(%failure, "status column updates postponed");
-                self.metrics.upkeep_failures.record(
-                    UpkeepJob::Marking,
-                    /* table */ None,
-                    &failure,
-                );
+                self.show_in_status(/* table */ None, &failure);
             }
             // A server in smart shutdown would wait for an idle connection.
             connection.close();
@@ -123,16 +119,15 @@ impl RowMarker {
             if self.record_leftovers(session, &catalog, &relays).await? {
                 relays = StoredState::all(session).await?;
             }
-            // `mark` is the setting that configures a status column. Skip a table until the state
-            // records its leftovers.
-            for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
+            // Skip a table until the state records its leftovers.
+            for table in markable_tables(&catalog) {
                 if let Some(state) = self.own_state(&relays).filter(|it| !it.lacks_leftovers(table))
                 {
                     let marked = self.mark_table(session, table, state, &relays).await;
                     self.report_result(table, marked);
                 }
             }
-            let names: Vec<_> = catalog.tables.values().map(|it| it.name.to_string()).collect();
+            let names: Vec<_> = markable_tables(&catalog).map(|it| it.name.to_string()).collect();
             self.metrics.upkeep_failures.retain_tables(UpkeepJob::Marking, &names);
 
             if timeout(IDLE_TIMEOUT, rows_processed.notified()).await.is_err() {
@@ -157,7 +152,7 @@ impl RowMarker {
     ) -> Result<bool, Failure> {
         let Some(state) = self.own_state(relays) else { return Ok(false) };
         let mut found = Vec::new();
-        for table in catalog.tables.values().filter(|table| state.lacks_leftovers(table)) {
+        for table in markable_tables(catalog).filter(|table| state.lacks_leftovers(table)) {
             let earlier = state.entry(table.oid).map_or_default(|it| &*it.leftovers);
             match Leftovers::read(session, table, earlier).await {
                 Ok(Some(leftovers)) => found.push((table, leftovers)),
@@ -186,18 +181,26 @@ impl RowMarker {
     /// a warning.
     fn report_result(&self, table: &Table, marked: Result<(), Failure>) {
         let name = &table.name;
-        let failures = &self.metrics.upkeep_failures;
         let Err(failure) = marked else {
-            failures.clear(UpkeepJob::Marking, Some(name.to_string()));
+            self.metrics.upkeep_failures.clear(UpkeepJob::Marking, Some(name.to_string()));
             return;
         };
-        let is_first = failures.record(UpkeepJob::Marking, Some(name.to_string()), &failure);
+        let is_first = self.show_in_status(Some(name.to_string()), &failure);
         if is_first {
             let fix = failure.known_fix().unwrap_or("the relay retries");
             warn!(table = %name, %failure, fix, "cannot update the status column of sent rows; delivery continues");
         } else {
             debug!(table = %name, %failure, "still cannot update the status column of sent rows");
         }
+    }
+
+    /// Records a failure, and returns whether it is the first since the last success. A lock is no
+    /// fault, because a migration can hold one for long.
+    fn show_in_status(&self, table: Option<String>, failure: &Failure) -> bool {
+        if failure.error_code() == Some(LOCK_NOT_AVAILABLE) {
+            return false;
+        }
+        self.metrics.upkeep_failures.record(UpkeepJob::Marking, table, failure)
     }
 
     async fn mark_table(
@@ -248,4 +251,11 @@ impl RowMarker {
             }
         }
     }
+}
+
+/// Returns the tables that have the setting `mark`. A table without its ID column is left out,
+/// because its rows cannot be identified, and its column hold already reports that.
+fn markable_tables(catalog: &Catalog) -> impl Iterator<Item = &Arc<Table>> {
+    let tables = catalog.tables.values();
+    tables.filter(|table| table.config.mark.is_some() && table.has_column(&table.id_column))
 }
