@@ -199,9 +199,10 @@ impl StandbySlot {
         let (problem, fix) = match self.copy {
             SlotCopy::Primary | SlotCopy::Unknown => return None,
             SlotCopy::Synchronized if self.unmet.is_empty() => return None,
-            SlotCopy::Synchronized => {
-                ("has a copy that no longer advances", prerequisites::fix(&self.unmet))
-            }
+            SlotCopy::Synchronized => (
+                "has a copy that PostgreSQL does not keep up to date by itself",
+                prerequisites::fix(&self.unmet),
+            ),
             SlotCopy::Missing => ("has no copy of it", prerequisites::fix(&self.unmet)),
             SlotCopy::Temporary => (
                 "has only a temporary copy, which a promotion drops",

@@ -81,7 +81,7 @@ async fn a_copy_that_no_longer_advances_is_found() {
     .await;
 
     standby_sql.alter_system("sync_replication_slots", "off").await;
-    let fix = wait_for_warning(&settings, &["no longer advances"]).await;
+    let fix = wait_for_warning(&settings, &["does not keep up to date"]).await;
     assert_eq!(code_spans(&fix), ["sync_replication_slots = on"]);
 }
 
