@@ -89,6 +89,11 @@ FROM pg_inherits JOIN pg_class AS chunk ON chunk.oid = inhrelid AND chunk.relkin
 WHERE inhparent = $1
 ORDER BY chunk.oid DESC";
 
+/// Returns a row if TimescaleDB is older than 2.12. It then ignores `ON ONLY`, and indexes all
+/// chunks while their writers wait.
+const OLD_TIMESCALEDB_SQL: &str = "\
+SELECT FROM pg_extension WHERE extname = 'timescaledb' AND extversion ~ '^2[.]([0-9]|1[01])[.]'";
+
 /// Matches an index definition, and captures what follows the table's name, which may be quoted.
 const USING_CLAUSE_REGEX: &str =
     r#"^CREATE INDEX (?:"[^"]*"|[^" ])+ ON (?:ONLY )?(?:"[^"]*"|[^" ])+ (USING .*)$"#;
@@ -170,17 +175,25 @@ impl IndexBuilder {
     async fn build_on_chunks(&self, table: &Table, index: &Index) -> Result<Vec<u32>, Failure> {
         let name = table.name.sql();
         let mut chunks = self.chunks(table, index).await?;
-        if chunks.iter().any(|chunk| !chunk.may_create_index) {
+        let refusal = |obstacle: &str, remedy: &str| {
             let message = format!(
-                "{ERROR_CONTEXT}: this role may not index the chunks of hypertable `{}` concurrently",
+                "{ERROR_CONTEXT}: {obstacle} index the chunks of hypertable `{}` concurrently",
                 table.name
             );
-            return Err(Failure::fixable(message).fix(format!(
-                "run `{INIT} --url ADMIN` as a superuser; or, if the writers of each chunk may wait \
-                 while it is indexed, run `SET lock_timeout = '500ms'` and `CREATE INDEX ON {name} {}`, \
-                 and repeat this command",
+            Failure::fixable(message).fix(format!(
+                "{remedy}; or, if the writers of each chunk may wait while it is indexed, run \
+                 `SET lock_timeout = '500ms'` and `CREATE INDEX ON {name} {}`, and repeat this command",
                 index.definition_per_chunk()
-            )));
+            ))
+        };
+        let is_old =
+            self.session.query_opt(ERROR_CONTEXT, OLD_TIMESCALEDB_SQL, &[]).await?.is_some();
+        if is_old && !chunks.is_empty() {
+            return Err(refusal("TimescaleDB before 2.12 cannot", "upgrade TimescaleDB"));
+        }
+        if chunks.iter().any(|chunk| !chunk.may_create_index) {
+            let remedy = format!("run `{INIT} --url ADMIN` as a superuser");
+            return Err(refusal("this role may not", &remedy));
         }
 
         let mut indexed_oids = Vec::new();
