@@ -41,7 +41,12 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
         // A missing or malformed trace context gives empty text, so that it does not make the event
         // undeliverable.
         Filter::Traceparent => extract_traceparent(text).unwrap_or_default().as_bytes().to_vec(),
-        Filter::FromBase64 => STANDARD.decode(&*text).ok()?,
+        // PostgreSQL's `encode` breaks its Base64 into lines.
+        Filter::FromBase64 => {
+            let mut encoded = text.to_vec();
+            encoded.retain(|byte| !byte.is_ascii_whitespace());
+            STANDARD.decode(encoded).ok()?
+        }
         // The escapes are Kafka Connect's, so that a key keeps the partition that Debezium gave it.
         Filter::Quote => {
             let mut quoted = String::new();
@@ -106,7 +111,8 @@ mod tests {
     #[test]
     fn base64_is_decoded() {
         assert_eq!(filtered(Filter::FromBase64, "ZXU=").unwrap(), "eu");
-        assert_eq!(filtered(Filter::FromBase64, "not Base64"), None);
+        assert_eq!(filtered(Filter::FromBase64, "ZXVy\nb3Bl\r\n").unwrap(), "europe");
+        assert_eq!(filtered(Filter::FromBase64, "not Base64!"), None);
     }
 
     #[test]

@@ -86,6 +86,9 @@ impl MessageBuilder {
             ValueSource::Filtered(_, filters) if filters.last() == Some(&Filter::Json) => {
                 ContentKind::Json
             }
+            ValueSource::Filtered(_, filters) if filters.last() == Some(&Filter::FromBase64) => {
+                ContentKind::Binary
+            }
             ValueSource::Column { type_oid: types::JSON | types::JSONB, .. } => ContentKind::Json,
             // `BYTES` is the type of a Cassandra blob.
             ValueSource::Column { type_oid: types::BYTEA | types::BYTES, .. } => {
