@@ -273,6 +273,8 @@ pub struct SinkDiagnostics {
     pub recreated_topics: Vec<String>,
     /// The exchanges that were recently deleted while in use, and so have lost their bindings.
     pub recreated_exchanges: Vec<String>,
+    /// When the first of those exchanges was created again.
+    pub exchanges_recreated_at: Option<Timestamp>,
     pub test_start: TestStartDetails,
 }
 

@@ -56,6 +56,11 @@ impl Timestamp {
         }
     }
 
+    /// Formats the time in UTC as `2026-01-02 10:41`, which options such as `--since` accept.
+    pub fn format_with_date(self) -> String {
+        self.to_string().get(..16).unwrap_or_default().replace('T', " ")
+    }
+
     /// Formats the time of day, as in `10:41:07 UTC`.
     pub fn format_time_of_day(self) -> String {
         // `HH:MM:SS` follows the 11 bytes of `YYYY-MM-DDT`.

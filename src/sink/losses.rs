@@ -53,6 +53,11 @@ impl TopicLosses {
         recent.map(|((_, topic), _)| topic.clone()).collect()
     }
 
+    /// Returns when the first of the [recent](Self::recent) losses of `sink` was found.
+    pub(super) fn first_recent_at(&self, sink: &str) -> Option<Timestamp> {
+        self.recent(sink).iter().filter_map(|topic| self.found_at(sink, topic)).min()
+    }
+
     /// Returns the used exchanges of the virtual host with these `addresses`.
     pub(super) fn used_exchanges(&self, addresses: BTreeSet<String>) -> UsedExchanges {
         Arc::clone(self.used_exchanges.lock().entry(addresses).or_default())

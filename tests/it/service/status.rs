@@ -118,6 +118,7 @@ async fn the_fix_for_a_replaced_table_grants_all_that_the_relay_needs(server: Se
     let has_alert_and_fix = |status: &Value| {
         status["alerts"].to_string().contains("PgoutboxPublicationGap")
             && sql_fix(status, "halted").is_some()
+            && sql_fix(status, "gap") == sql_fix(status, "halted")
     };
     let status = relay.wait_status("the alert", has_alert_and_fix).await;
     assert_eq!(status["alerts"].as_array().unwrap().len(), 1, "{status}");

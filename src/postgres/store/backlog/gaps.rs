@@ -38,6 +38,9 @@ pub struct TableGap {
     pub failure: Option<ReportedFailure>,
 }
 
+/// The error of [`BackfillObstacle::Unpublished`].
+const UNPUBLISHED: &str = "the publication does not cover it";
+
 const MAX_COUNTED_ROWS: u64 = 100_000;
 /// After this time, the remaining tables are reported without a count.
 const COUNT_TIME_BUDGET: Duration = Duration::from_secs(3);
@@ -86,6 +89,11 @@ impl TableGap {
             is_loss: true,
             ..Self::default()
         }
+    }
+
+    /// Whether the table's rows wait until it is published.
+    pub fn is_unpublished(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.error == UNPUBLISHED)
     }
 
     /// Whether this is a possible loss in one table, as opposed to the whole slot.
@@ -242,7 +250,7 @@ impl BackfillObstacle {
                         "if the switch to polling stalls, run the relay with its previous configuration and repair the publication".to_owned()
                     }
                 };
-                ("the publication does not cover it".to_owned(), fix)
+                (UNPUBLISHED.to_owned(), fix)
             }
             Self::NoSelect => {
                 let fix = match source.mode {

@@ -57,12 +57,13 @@ pub(super) fn find(
         lost_slot(relay, sample).or(state),
         unavailable_stored_state(relay),
         stall(relay, sample),
-        most_urgent_gap(sample),
+        most_urgent_gap(relay, sample),
         backfill(relay, sample),
         unreadable_parked_events(relay).or_else(|| parked_events(relay)),
         dead_events(relay),
         catch_up(relay),
         recreated_topic(relay),
+        recreated_exchange(relay),
         stale_schemas(relay),
         refused_reload(reload),
     ];
@@ -520,7 +521,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     })
 }
 
-fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
+fn most_urgent_gap(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     let gaps = RankedGaps::outside_backfill(monitor);
     let (gap, cause) = gaps.most_urgent()?;
     let tables_need_no_operator =
@@ -536,7 +537,12 @@ fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
     };
     let problem = Problem::new(Kind::Gap, severity, cause, effect).stating(gap.failure.clone());
-    let fix = gap.fix.clone().unwrap_or(NO_ACTION.to_owned());
+    // One incident gets one fix. Repairing the publication also lets the relay backfill the table.
+    let publication_fix = relay.publication_gap.as_ref().and_then(|it| it.fix.as_ref());
+    let fix = match publication_fix {
+        Some(fix) if gap.is_unpublished() => fix.clone(),
+        _ => gap.fix.clone().unwrap_or(NO_ACTION.to_owned()),
+    };
     Some(Problem { detail: Some(gap.reason.clone()), fix, ..problem })
 }
 
@@ -567,13 +573,17 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
 }
 
 fn recreated_topic(relay: &RelayStatus) -> Option<Problem> {
-    let (advice, effect) = match relay.topic_loss() {
-        Some(advice) => {
-            (advice, "consumers miss the events that they had not read; new events are delivered")
-        }
-        None => (relay.exchange_loss()?, "other queues miss all events until they are bound again"),
-    };
+    let advice = relay.topic_loss()?;
+    let effect = "consumers miss the events that they had not read; new events are delivered";
     Some(Problem::from_advice(Kind::TopicRecreated, Warning, advice, effect))
+}
+
+fn recreated_exchange(relay: &RelayStatus) -> Option<Problem> {
+    let advice = relay.exchange_loss()?;
+    let effect = "other queues miss all events until they are bound again";
+    let problem = Problem::from_advice(Kind::TopicRecreated, Warning, advice, effect);
+    let sink = relay.sinks.iter().find(|sink| !sink.recreated_exchanges.is_empty())?;
+    Some(Problem { subject: Some(sink.name.clone()), ..problem })
 }
 
 fn stale_schemas(relay: &RelayStatus) -> Option<Problem> {

@@ -85,6 +85,22 @@ fn each_failing_upkeep_job_is_one_warning_with_the_fix_for_its_first_table() {
 }
 
 #[test]
+fn a_lost_topic_and_a_deleted_exchange_each_get_their_fix() {
+    let sinks = json!([
+        {"name": "events", "connected": true, "recreated_topics": ["orders"]},
+        {"name": "tasks", "connected": true, "recreated_exchanges": ["jobs"]},
+    ]);
+    let mut status = status(json!({"state": "streaming", "sinks": sinks}), NO_ALERTS);
+    let one_hour = Timestamp::from_micros(3_600_000_000);
+    status.relay.sinks[1].exchanges_recreated_at = Some(one_hour);
+
+    let problems = ProblemTracker::default().update(&status);
+    let [topic, exchange] = &problems[..] else { panic!("{problems:?}") };
+    assert!(topic.fix.contains("--topic orders"), "{topic:?}");
+    assert!(exchange.fix.contains("--since '1970-01-01 00:55'"), "{exchange:?}");
+}
+
+#[test]
 fn the_sample_of_a_failing_monitor_is_ignored() {
     // The outdated sample has two problems that must not be listed: a gap that needs an operator,
     // and one of two shards stopped.

@@ -97,6 +97,7 @@ impl SinkDispatcher {
             changed_topics: diagnostics.repartitioned_topics,
             recreated_topics: diagnostics.recreated_topics,
             recreated_exchanges: diagnostics.recreated_exchanges,
+            exchanges_recreated_at: diagnostics.exchanges_recreated_at,
             ..SinkStatus::default()
         }
     }
