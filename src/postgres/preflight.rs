@@ -233,7 +233,7 @@ impl Preflight {
             slot::check(context, name, self).await?;
         }
         if purpose == PreflightPurpose::Start {
-            isolation::tolerate_isolated_errors(source, self);
+            isolation::tolerate_isolated_errors(self);
         }
         self.findings
             .extend(server::check_replication_settings(context, self.slot.as_ref()).await?);

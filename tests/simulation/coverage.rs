@@ -171,6 +171,10 @@ impl<S: Situation> Coverage<S> {
         }
     }
 
+    pub fn has_reached(&self, situation: S) -> bool {
+        self.histories[situation.index()] > 0
+    }
+
     pub fn exempt(&mut self, reason: Exemption, events: usize) {
         *self.exempted_events.entry(reason).or_default() += events;
     }

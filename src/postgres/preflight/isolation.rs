@@ -7,9 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::table::subject;
 use super::{Preflight, is_missing_grant};
-use crate::config::PostgresConfig;
 use crate::outbox::{Role, RoleSource, Shape};
-use crate::postgres::state::TablePlan;
 use crate::postgres::store::RelayView;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
@@ -56,11 +54,11 @@ pub(super) fn check_configured_columns(
 ///
 /// That needs stored state which already lists the table's name or pattern. For a table that is new
 /// to the configuration, the fault is a mistake in the setup.
-pub(super) fn tolerate_isolated_errors(source: &PostgresConfig, preflight: &mut Preflight) {
+pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight) {
     let Preflight { findings, coverage: Some(coverage), view: Some(view), .. } = preflight else {
         return;
     };
-    let RelayView { stored, state, catalog, .. } = &*view;
+    let RelayView { stored, catalog, .. } = &*view;
     let Some(stored_state) = stored.current_state() else { return };
     let is_error = |finding: &Finding| finding.severity == Level::Error;
     if !findings.iter().any(is_error) {
@@ -90,13 +88,8 @@ pub(super) fn tolerate_isolated_errors(source: &PostgresConfig, preflight: &mut 
     for finding in findings.iter_mut().filter(|finding| is_error(finding)) {
         let Some(table) = table_of(finding) else { continue };
         // A table has no `fingerprint` while it is unpublished. One that is published without a
-        // column must be gated, or its events would be sent without that value.
-        let is_gated = matches!(
-            state.plan_for(source, catalog, table),
-            TablePlan::Survey | TablePlan::Gated(_)
-        );
-        let is_handled_omission =
-            omissions.contains(finding) && (table.fingerprint.is_none() || is_gated);
+        // column stays an error, because its first row would stop all tables.
+        let is_handled_omission = omissions.contains(finding) && table.fingerprint.is_none();
         let is_known = stored_state.registry.matches(&table.name);
         if is_known && (is_handled_omission || is_missing_grant(finding)) {
             finding.severity = Level::Warning;

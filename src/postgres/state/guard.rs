@@ -60,7 +60,60 @@ impl GapGuard {
     }
 }
 
+impl Pin {
+    /// Whether the table has no history. A table that has absorbed or replaced another can have
+    /// that one's delivered rows.
+    fn is_of_new_table(&self) -> bool {
+        let reasons = [Self::REASON_NEW_TABLE, Self::REASON_NEW_AND_LACKED_COLUMN];
+        reasons.contains(&self.reason.as_str())
+            && self.inherited.is_empty()
+            && self.predecessor.is_none()
+    }
+
+    /// Whether the table's events have been parked, and wait for its backfill.
+    fn records_hold(&self) -> bool {
+        let reasons = [Self::REASON_LACKED_COLUMN, Self::REASON_NEW_AND_LACKED_COLUMN];
+        matches!(self.guard, Some(GapGuard::Hold(_))) || reasons.contains(&self.reason.as_str())
+    }
+}
+
 impl State {
+    /// Returns the OIDs of the tables that await their first backfill, and are published with every
+    /// column that their events need. Another table's publication gap need not delay them.
+    pub fn new_published_tables(&self, catalog: &Catalog) -> BTreeSet<u32> {
+        let is_new_and_published = |table: &Table| {
+            self.pin_of(table.oid).is_some_and(Pin::is_of_new_table)
+                && table.fingerprint.is_some()
+                && !table.resolver.uses_unpublished_column()
+        };
+        let tables = catalog.tables.values().filter(|table| is_new_and_published(table));
+        tables.map(|table| table.oid).collect()
+    }
+
+    /// Makes sure that a table which has never had its ID or payload is backfilled once it has.
+    ///
+    /// Events that are parked without that value cannot stand in for their rows. The pin keeps the
+    /// rows unprocessed, so that they are neither marked nor deleted.
+    pub(super) fn guard_table_without_required_column(&mut self, table: &Table) {
+        // The shape's hold is much cheaper to test than the columns.
+        let lacks_column =
+            table.shape.bindings.hold.is_some() && table.resolver.lacks_required_column();
+        if self.checkpoint.source != Source::Slot || !lacks_column {
+            return;
+        }
+        if self.pin_of(table.oid).is_none() {
+            self.pin(table.oid, Repair::Backfill, Pin::REASON_LACKED_COLUMN);
+        }
+        self.edit_pin(table.oid, |pin| {
+            if pin.reason == Pin::REASON_NEW_TABLE {
+                Pin::REASON_NEW_AND_LACKED_COLUMN.clone_into(&mut pin.reason);
+            }
+            if pin.guard == Some(GapGuard::NoKnownGap) {
+                pin.guard = Some(GapGuard::BackfillFirst { since: None });
+            }
+        });
+    }
+
     /// Returns the check that the table's backfill must pass, or `None` if it needs none.
     pub fn hazard_check(&self, table: &Table) -> Option<HazardCheck> {
         let pin = self.pin_of(table.oid)?;
@@ -125,11 +178,7 @@ impl State {
         self.edit_pin(oid, |pin| {
             pin.error = None;
             let lacks_order = pin.guard == Some(GapGuard::Hold(BackfillHazard::NoOrder));
-            // A table that has absorbed or replaced another can have that one's delivered rows.
-            let is_new = pin.reason == Pin::REASON_NEW_TABLE
-                && pin.inherited.is_empty()
-                && pin.predecessor.is_none();
-            if lacks_order && is_new {
+            if lacks_order && pin.is_of_new_table() {
                 pin.repair = Repair::Requested;
             }
         });
@@ -150,8 +199,7 @@ impl State {
     pub fn has_hold(&self, source: &PostgresConfig, oid: u32) -> bool {
         let is_polling =
             source.mode == SourceMode::Table && self.checkpoint.source == Source::Tables;
-        let guard = self.pin_of(oid).and_then(|pin| pin.guard.as_ref());
-        !is_polling && matches!(guard, Some(GapGuard::Hold(_)))
+        !is_polling && self.pin_of(oid).is_some_and(Pin::records_hold)
     }
 
     /// Removes the guards of all pins, because they describe gaps of an earlier release.

@@ -84,6 +84,7 @@ impl State {
         self.registry_mut().tables.retain(|oid, _| !catalog.dropped.contains(oid));
         for table in catalog.tables.values() {
             self.reconcile_table(table);
+            self.guard_table_without_required_column(table);
             self.remove_futile_gap_guard(source, table);
         }
         for (oid, predecessor) in predecessors {
@@ -253,14 +254,6 @@ impl State {
             } else {
                 self.pin(table.oid, Repair::Backfill, reason);
             }
-        }
-        // Events that are parked without an ID or payload cannot stand in for their rows. The pin
-        // keeps those rows unprocessed, so that they are neither marked nor deleted.
-        if self.checkpoint.source == Source::Slot
-            && self.pin_of(table.oid).is_none()
-            && table.resolver.lacks_required_column()
-        {
-            self.pin(table.oid, Repair::Backfill, "it has lacked its ID or payload column");
         }
 
         let last_round_xmax = self.checkpoint.progress.snapshot.xmax;

@@ -357,6 +357,11 @@ impl TableEntry {
 impl Pin {
     /// The reason of the pin with which a table is added to an existing relay.
     pub const REASON_NEW_TABLE: &str = "it is new to the relay";
+    /// The reason of a table whose events were parked, because it had no ID or payload column.
+    pub(super) const REASON_LACKED_COLUMN: &str = "it has lacked its ID or payload column";
+    /// The reason of a table to which both of the above apply.
+    pub(super) const REASON_NEW_AND_LACKED_COLUMN: &str =
+        "it is new to the relay, and has lacked its ID or payload column";
 
     pub fn new(repair: Repair, reason: &str) -> Self {
         Self {

@@ -34,6 +34,8 @@ situations! {
     // The publication did not cover a table, a pinned table's row had to wait, or a session found
     // a table renamed.
     Gap, Held, Renamed,
+    // A backfill began while the publication did not cover another table.
+    BackfilledDuringGap,
     // The relay confirmed a tagged position, instead of first writing the position to the stored
     // state.
     Tagged,

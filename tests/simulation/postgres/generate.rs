@@ -122,7 +122,8 @@ pub fn history(seed: u64) -> Vec<Action> {
     let mut script = Vec::new();
     while actions.len() < length {
         if script.is_empty() && generator.rng.random_bool(gap_probability) {
-            script = generator.gap();
+            let adds_tenant = generator.rng.random_bool(0.3);
+            script = if adds_tenant { generator.new_tenant_during_gap() } else { generator.gap() };
             script.reverse();
         }
         if script.is_empty() && generator.rng.random_bool(restart_probability) {
@@ -173,6 +174,20 @@ impl Generator {
             &[Read(1), RunSink, Flush],
         ]
         .concat()
+    }
+
+    /// Returns a script in which `Tenant` is created, published and backfilled while another table
+    /// is unpublished.
+    fn new_tenant_during_gap(&mut self) -> Vec<Action> {
+        use Action::*;
+        let unpublished = pick(&mut self.rng, &[TableId::Orders, TableId::Legacy]);
+        let mut write = |table| Write(table, self.key(), self.kind());
+        let tenant = TableId::Tenant;
+        let mut script = vec![Unpublish(unpublished), write(unpublished)];
+        script.extend([CreateTenant, write(tenant), Publish(tenant), write(tenant)]);
+        script.extend([Run; 4]);
+        script.extend([write(tenant), Run, Publish(unpublished)]);
+        script
     }
 
     /// Returns a script in which a backfill loses its slot twice, each time after it has stored a

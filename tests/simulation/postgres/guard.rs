@@ -234,6 +234,13 @@ impl Guard {
                 let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
                 change.apply(&mut state);
+                let stored = &server.data.state.checkpoint;
+                assert!(
+                    self.permit.coverage_gap.is_none()
+                        || (state.checkpoint.position, &state.checkpoint.progress)
+                            == (stored.position, &stored.progress),
+                    "the checkpoint advances during a publication gap"
+                );
                 // If some receipts could not be stored, this write exempts their rows from the
                 // audit, as in production.
                 world.add_exemptions(&mut state);

@@ -12,6 +12,7 @@ use super::actions::Action::{self, *};
 use super::actions::Execution::*;
 use super::actions::RowKind::*;
 use super::actions::TableId::*;
+use super::checks::Reached;
 use super::world;
 
 #[track_caller]
@@ -38,6 +39,18 @@ fn no_row_overtakes_a_gap_that_lacks_only_a_grant() {
 fn no_row_overtakes_the_gap_of_a_table_without_an_order_column() {
     let row = Write(Legacy, 0, Event);
     replay(&[Unpublish(Legacy), row, Publish(Legacy), row, Run]);
+}
+
+/// The drain publishes all tables before it runs the relay, so only the history can reach this.
+#[test]
+fn a_new_tenant_is_backfilled_while_another_table_is_unpublished() {
+    let row = Write(Tenant, 0, Event);
+    let gap = [Unpublish(Legacy), Write(Legacy, 0, Event), Write(Orders, 0, Event), Run];
+    let tenant = [CreateTenant, row, Publish(Tenant), row];
+    let history = [&gap[..], &tenant, &[Run, Wait(11_000)].repeat(4), &[row, Run, Crash]].concat();
+    let prints_trace = true;
+    let summary = world::run(&history, prints_trace).unwrap();
+    assert!(summary.coverage.has_reached(Reached::BackfilledDuringGap));
 }
 
 #[test]

@@ -22,6 +22,9 @@
 //! 7. The slot may still have a row from before the gap, but lacks the later rows within the gap.
 //!    If that row is sent again, its key may end on an old event. [`State::end_overlap`] then pins
 //!    the table again, so that the backfill is repeated.
+//!
+//! During a publication gap, only [new, published](State::new_published_tables) tables take steps 3
+//! to 6. The position stays frozen, so each new session streams the gap's events again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -258,6 +261,15 @@ impl PinnedTables {
             .collect()
     }
 
+    /// Returns the pin changes to store during a publication gap, which concern only `new_tables`.
+    pub(super) fn changes_during_gap(&self, new_tables: &BTreeSet<u32>) -> Vec<(u32, PinChange)> {
+        // No table rejoins. Its streamed rows would count as processed beyond the stored position.
+        let settled = Lsn::ZERO;
+        let mut changes = self.changes(settled);
+        changes.retain(|(oid, _)| new_tables.contains(oid));
+        changes
+    }
+
     /// Logs each watched table once if the stream has not brought all its rows, or if it has too
     /// many to compare.
     pub(super) fn report_gaps(
@@ -309,6 +321,37 @@ impl PinnedTables {
             _ if self.has_changed_columns => Some(ReopenReason::Rename),
             _ => (!state.renames(catalog).is_empty()).then_some(ReopenReason::Rename),
         };
+        self.after_surveys(reason, written_to, |_| true)
+    }
+
+    /// Replaces [`Self::next_session`] during a publication gap. A new session repeats the gap's
+    /// events, and some gaps prevent its start, so only a new table that is gated can ask for one.
+    pub(super) fn next_session_during_gap(
+        &mut self,
+        config: &TrackerConfig,
+        state: &State,
+        catalog: &Catalog,
+        written_to: Lsn,
+    ) -> Option<(ReopenReason, Lsn)> {
+        let new_tables = state.new_published_tables(catalog);
+        let reason_of = |table: &Arc<Table>| match state.plan_for(&config.source, catalog, table) {
+            TablePlan::Backfill(_) => Some(ReopenReason::Backfill),
+            TablePlan::Held(_) if !self.held.contains(&table.oid) => Some(ReopenReason::Hold),
+            _ => None,
+        };
+        let reason =
+            new_tables.iter().filter_map(|oid| catalog.tables.get(oid)).find_map(reason_of);
+        self.after_surveys(reason, written_to, |oid| new_tables.contains(&oid))
+    }
+
+    /// Returns `reason` with the position up to which the session should stream, once the surveys
+    /// of the tables whose OID `is_awaited` have finished.
+    fn after_surveys(
+        &mut self,
+        reason: Option<ReopenReason>,
+        written_to: Lsn,
+        is_awaited: impl Fn(u32) -> bool,
+    ) -> Option<(ReopenReason, Lsn)> {
         if reason.is_none() {
             self.ready_at = None;
         } else if self.ready_at.is_none() {
@@ -317,8 +360,10 @@ impl PinnedTables {
 
         // Do not wait for a withheld extent. It may be withheld until the replaced table has been
         // backfilled, which only the next session can do.
-        let mut outcomes =
-            self.outcomes.iter().filter(|(table, _)| !self.successors.is_withheld(table.oid));
+        let mut outcomes = self
+            .outcomes
+            .iter()
+            .filter(|(table, _)| is_awaited(table.oid) && !self.successors.is_withheld(table.oid));
         // A survey whose outcome is an `Extent` or `Unsafe` counts as unfinished until that is
         // stored.
         let is_surveying = outcomes.any(|(_, outcome)| {

@@ -77,8 +77,10 @@ pub(super) struct Check {
     /// How often the reader had reconnected to change the pgoutput protocol.
     reconnects: u32,
     /// The position before which all events are settled. It becomes `None` if the publication does
-    /// not cover the tables, which stops all progress.
+    /// not cover the tables, which freezes the position and the shared progress.
     pub(super) settled: Option<Lsn>,
+    /// The initial value of `settled`. It only times the end of a session, and is never stored.
+    reached: Lsn,
     /// How many transactions with events the reader had read.
     pub(super) transactions: u64,
     /// How many events the reader had read.
@@ -109,12 +111,14 @@ impl Tracker {
         }
 
         self.schedule = Schedule::default();
+        let reached = self.reader_progress.settled(self.confirmed);
         self.check = Some(Check {
             stages,
             began: now,
             idle_position: self.reader_progress.idle_position,
             reconnects: self.reader_progress.reconnects,
-            settled: Some(self.reader_progress.settled(self.confirmed)),
+            settled: Some(reached),
+            reached,
             transactions: self.reader_progress.transactions,
             events: self.reader_progress.events,
             has_table_without_xid: self.has_table_without_xid,
@@ -213,7 +217,7 @@ impl Tracker {
                 self.plan_backfills(check)
             }
             Stage::Reopen => {
-                let reason = check.settled.and_then(|settled| self.reopen_reason(now, settled));
+                let reason = self.reopen_reason(now, check);
                 self.request_reopen(reason);
                 None
             }
@@ -317,11 +321,14 @@ impl Tracker {
             self.permit.stored < position && position < self.permit.pin_barrier
         });
 
-        if let Some(settled) = *settled {
+        let pins = if let Some(settled) = *settled {
             // A table that has replaced another gets no backfill extent until the other table's
             // events are settled.
             self.pinned.withhold_extents(&self.reader_progress, settled, snapshot.wal_end);
-        }
+            self.pinned.changes(settled)
+        } else {
+            self.pinned.changes_during_gap(&self.state.new_published_tables(&self.catalog))
+        };
 
         let is_final = self.closing == Some(Closing::FinalCheckpoint);
         let stored = &self.state.checkpoint.progress;
@@ -330,7 +337,7 @@ impl Tracker {
             catalog: Arc::clone(&self.catalog),
             has_new_catalog: self.has_new_catalog,
             server_time: snapshot.server_time,
-            pins: settled.map_or_default(|settled| self.pinned.changes(settled)),
+            pins,
             settled_snapshot: self.checkpoints.snapshot_to_store(
                 now,
                 check,
@@ -382,18 +389,22 @@ impl Tracker {
 
     /// Returns why the session must end now, if it must. It also logs the gaps that need an
     /// operator.
-    fn reopen_reason(&mut self, now: Instant, settled: Lsn) -> Option<ReopenReason> {
+    fn reopen_reason(&mut self, now: Instant, check: &Check) -> Option<ReopenReason> {
         if self.checkpoints.is_slot_finished() {
             return Some(ReopenReason::SlotFinished);
         }
         let Self { config, state, catalog, pinned, .. } = self;
-        pinned.report_gaps(config, state, catalog, settled);
-        let (reason, ready_at) = pinned.next_session(config, state, catalog, self.written_to)?;
+        let (reason, ready_at) = if let Some(settled) = check.settled {
+            pinned.report_gaps(config, state, catalog, settled);
+            pinned.next_session(config, state, catalog, self.written_to)?
+        } else {
+            pinned.next_session_during_gap(config, state, catalog, self.written_to)?
+        };
         // Stream up to `ready_at` first, because the slot may have rows that were since deleted,
         // which a backfill would not find. A reader that is blocked at the gate cannot get that
         // far.
-        (ready_at <= settled || self.reader_progress.is_blocked_and_settled(now, self.confirmed))
-            .then_some(reason)
+        let is_blocked = self.reader_progress.is_blocked_and_settled(now, self.confirmed);
+        (ready_at <= check.reached || is_blocked).then_some(reason)
     }
 }
 

@@ -151,6 +151,21 @@ fn a_polling_relay_finishes_a_replaced_table_until_it_is_superseded() {
 
 /// Asserts that the `Debug` text of the plan starts with `expected`.
 #[track_caller]
+#[test]
+fn only_a_new_and_published_table_proceeds_during_a_gap() {
+    let proceeds = |facts: &[Fact], reason: &str| {
+        let mut catalog = Catalog::of([]);
+        add_table(&mut catalog, &source_with(facts), OID, facts);
+        let mut state = state_with(facts);
+        state.edit_pin(OID, |pin| reason.clone_into(&mut pin.reason));
+        state.new_published_tables(&catalog).contains(&OID)
+    };
+    assert!(proceeds(&[], Pin::REASON_NEW_TABLE));
+    assert!(proceeds(&[], Pin::REASON_NEW_AND_LACKED_COLUMN));
+    assert!(!proceeds(&[Unpublished], Pin::REASON_NEW_TABLE));
+    assert!(!proceeds(&[], "its publication changed"));
+}
+
 fn assert_plan(facts: &[Fact], expected: &str) {
     let source = source_with(facts);
     let mut catalog = Catalog::of([]);

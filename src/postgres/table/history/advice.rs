@@ -5,7 +5,7 @@
 use super::replacement::Replacement;
 use super::used::{Purpose, UsedName};
 use crate::config::{FormerColumns, TableConfig};
-use crate::outbox::ColumnHold;
+use crate::outbox::{ColumnHold, MISSING_COLUMN_CODE};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::advice::PARKED_SKIP;
 use crate::primitives::failure::Failure;
@@ -122,16 +122,19 @@ pub(super) fn hold(
 /// Returns the instructions for a table that has never had the ID or payload column `name`.
 ///
 /// Such a table is pinned, so its rows are read again once it has the column. The events that were
-/// parked without the value would keep those rows waiting.
+/// parked without the value would keep those rows waiting. They are selected by their cause, so
+/// that the command never skips a complete event that waits behind them.
 fn supply_required_column(config: &TableConfig, name: &str) -> String {
     let table = TableName::from(config).to_string();
+    let arguments =
+        ["--table", table.as_str(), "--cause", MISSING_COLUMN_CODE, "--reason", "incomplete"];
     format!(
         "if another column has this value, add `{}: OLD` with that column's name to `former_columns` in {}, and reload the relay; \
-         otherwise first skip any parked events of the table with `{}`, and then add `{name}` with a value in every row, \
-         after which the rows that are still in the table are sent",
+         otherwise add `{name}` with a value in every row, and then skip the events that were parked without it with `{}`; \
+         the relay sends their rows instead, so only the event of a row that was deleted is lost",
         yaml_name(name),
         tables_entry(config),
-        PARKED_SKIP.with_args(["--table", table.as_str(), "--reason", "incomplete"])
+        PARKED_SKIP.with_args(arguments)
     )
 }
 

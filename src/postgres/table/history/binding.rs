@@ -149,6 +149,14 @@ impl ColumnResolver {
             .any(|(used, problem)| used.purpose == Purpose::Required && problem.is_absent_column())
     }
 
+    /// Whether the publication leaves out a column on which the table's events can depend.
+    pub fn uses_unpublished_column(&self) -> bool {
+        let in_events = self.used.iter().filter(|used| used.purpose != Purpose::Auxiliary);
+        let mut numbers =
+            in_events.filter_map(|used| self.current.number_of(self.current_name(&used.name)));
+        numbers.any(|number| self.current.unpublished.contains(&number))
+    }
+
     fn current_problems(&self) -> Vec<(&UsedName, ColumnProblem<'_>)> {
         let row = self.current_row();
         self.problems(&row, &self.bind_all(&row))

@@ -3,6 +3,7 @@
 //!
 //! Tenant `a` is always complete, and has the column `region`, which the routes use.
 
+use std::collections::HashSet;
 use std::time::Instant;
 
 use serde_json::{Value, json};
@@ -20,6 +21,10 @@ on_postgres!(
     streamed_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     polled_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have_one,
+    tenants_that_are_added_during_a_gap_do_not_stop_a_running_relay,
+    a_tenant_without_an_order_column_is_backfilled_once_it_has_a_payload,
+    a_parked_event_survives_the_deletion_of_its_row_during_the_survey,
+    a_tenant_that_is_published_without_a_used_column_prevents_the_start,
     an_only_tenant_that_is_unpublished_prevents_the_start,
     an_only_tenant_without_a_payload_prevents_the_start,
 );
@@ -67,6 +72,13 @@ impl Tenants {
         wait_for_event(relay, id).await;
     }
 
+    async fn wait_for_parked(&self, tenant: char, count: u32) {
+        let sql = format!(
+            "SELECT 'yes' FROM pgoutbox.parked WHERE table_name = 'tenant_{tenant}' HAVING count(*) >= {count}"
+        );
+        wait_until("the parked events", async || self.database.sql().value(&sql).await).await;
+    }
+
     async fn restart(&self, mut relay: Relay) -> Relay {
         assert!(relay.terminate().await.success());
         Relay::start(&self.settings)
@@ -85,6 +97,22 @@ async fn wait_for_event(relay: &Relay, id: &str) -> Value {
 fn printed_ids(relay: &Relay, tenant: char) -> Vec<String> {
     let ids = relay.printed().into_iter().map(|it| it["id"].as_str().unwrap().to_owned());
     ids.filter(|id| id.starts_with(tenant)).collect()
+}
+
+/// Returns the tenant's IDs without the repeats that a new session causes during a gap.
+fn first_deliveries(relay: &Relay, tenant: char) -> Vec<String> {
+    let mut seen = HashSet::new();
+    let mut ids = printed_ids(relay, tenant);
+    ids.retain(|id| seen.insert(id.clone()));
+    ids
+}
+
+/// Waits until the status prints the command that skips the tenant's incomplete events, and
+/// returns that command's arguments.
+async fn wait_for_skip_command(relay: &mut Relay, tenant: char) -> String {
+    let skip = format!("--table public.tenant_{tenant} --cause missing_column --reason incomplete");
+    relay.wait_status("the fix", |status| status.to_string().contains(&skip)).await;
+    format!("skip {skip}")
 }
 
 /// Waits until the status has a problem about a missing column of `table`, and returns its fix.
@@ -205,23 +233,26 @@ async fn polled_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_k
 }
 
 /// Tenant `b` lacks a header's column, `i` its ID and `p` its payload. Tenant `u` is not published,
-/// which is no fault for a polling relay.
+/// which is no fault for a polling relay. It is created first, so that the others, and the healthy
+/// tenant `h`, are new during its gap.
 async fn assert_restart_serves_other_tenants(server: Server, mode: &str) {
     let is_streamed = mode == "wal";
     let routes = json!([{"topic": "events", "headers": {"area": "${region}"}}]);
     let tenants = Tenants::new(server, mode, routes).await;
     let publish = |tenant| if is_streamed { tenants.publish_sql(tenant) } else { String::new() };
     let mut relay = Relay::streaming(&tenants.settings).await;
-    tenants.run(&(tenants.create_sql("b", "") + &publish("b"))).await;
-    tenants.run(&insert_sql("b1")).await;
     tenants.deliver(&relay, "a1").await;
     assert!(relay.terminate().await.success());
 
     let create = |tenant| tenants.create_sql(tenant, ", region text");
+    tenants.run(&create("u")).await;
+    tenants.run(&(tenants.create_sql("b", "") + &publish("b"))).await;
+    // The slot misses the first row of `h`, so only a backfill can read it.
+    tenants.run(&(create("h") + &insert_sql("h1") + &publish("h"))).await;
     tenants.run(&(create("i").replace("(id ", "(event_id ") + &publish("i"))).await;
     tenants.run(&(create("p").replace("payload", "body") + &publish("p"))).await;
-    tenants.run(&create("u")).await;
-    tenants.run(&["i1", "p1", "u1", "b2", "i2", "p2", "u2"].map(insert_sql).concat()).await;
+    let ids = ["b1", "i1", "p1", "u1", "h2", "b2", "i2", "p2", "u2"];
+    tenants.run(&ids.map(insert_sql).concat()).await;
     let after_broken_rows = tenants.database.wal_end().await;
 
     let began = Instant::now();
@@ -235,6 +266,8 @@ async fn assert_restart_serves_other_tenants(server: Server, mode: &str) {
     relay.reload(&tenants.settings.clone().with("monitor.interval", "300ms"));
     relay.wait_for_log(&["configuration reloaded"]).await;
     tenants.deliver(&relay, "a3").await;
+    tenants.deliver(&relay, "h3").await;
+    assert_eq!(first_deliveries(&relay, 'h'), ["h1", "h2", "h3"]);
     assert_eq!(['b', 'i', 'p'].map(|tenant| printed_ids(&relay, tenant)).concat(), [""; 0]);
     let errors = check(&tenants.settings).await.findings("error").concat();
     for table in ["tenant_b", "tenant_i", "tenant_p"] {
@@ -253,7 +286,7 @@ async fn assert_restart_serves_other_tenants(server: Server, mode: &str) {
 
     tenants.run("ALTER TABLE tenant_b ADD region text").await;
     tenants.deliver(&relay, "b3").await;
-    assert_eq!(printed_ids(&relay, 'b'), ["b1", "b2", "b3"]);
+    assert_eq!(first_deliveries(&relay, 'b'), ["b1", "b2", "b3"]);
 
     let former_columns = json!({"id": "event_id", "payload": "body"});
     let path = "source.postgres.tables.0.former_columns";
@@ -298,15 +331,96 @@ async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have
     for (tenant, add_column) in [('i', add_id), ('p', add_payload)] {
         let table = format!("public.tenant_{tenant}");
         assert_eq!(first_marked(&table).await, None);
-        let skip = format!("--table {table} --reason incomplete`");
-        relay.wait_status("the fix", |status| status.to_string().contains(&skip)).await;
-        run_parked_ok(&tenants.settings, &["skip", "--table", &table, "--reason", "incomplete"]);
+        let skip = wait_for_skip_command(&mut relay, tenant).await;
         tenants.run(add_column).await;
+        let ids = [1, 2, 3].map(|number| format!("{tenant}{number}"));
+        let columns = "id, aggregate_type, aggregate_id, payload";
+        let values = format!("'{tenant}3', 'order', 'k', '{{}}'");
+        tenants.run(&format!("INSERT INTO {table} ({columns}) VALUES ({values})")).await;
+        // Three complete events wait behind the two incomplete ones, and must not be skipped.
+        tenants.wait_for_parked(tenant, 5).await;
+        tenants.deliver(&relay, &format!("a_after_{tenant}")).await;
+        run_parked_ok(&tenants.settings, &Vec::from_iter(skip.split(' ')));
 
-        let ids = [1, 2].map(|number| format!("{tenant}{number}"));
-        wait_for_event(&relay, &ids[1]).await;
+        wait_for_event(&relay, &ids[2]).await;
         assert_eq!(printed_ids(&relay, tenant), ids);
     }
+}
+
+async fn tenants_that_are_added_during_a_gap_do_not_stop_a_running_relay(server: Server) {
+    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    tenants.run(&(tenants.create_sql("u", "") + &tenants.create_sql("v", ""))).await;
+    relay.wait_status("the gap", |status| status["reason"].to_string().contains("tenant_")).await;
+    tenants.run(&["u1", "v1"].map(insert_sql).concat()).await;
+    let within_gap = tenants.database.wal_end().await;
+
+    tenants.run(&tenants.publish_sql("v")).await;
+    tenants.deliver(&relay, "v2").await;
+    assert_eq!(first_deliveries(&relay, 'v'), ["v1", "v2"]);
+
+    let without_payload = tenants.create_sql("p", "").replace("payload", "body");
+    tenants.run(&(without_payload + &tenants.publish_sql("p"))).await;
+    tenants.run(&insert_sql("p1")).await;
+    tenants.deliver(&relay, "a1").await;
+    assert!(tenants.database.confirmed().await.unwrap() < within_gap);
+
+    tenants.run(&tenants.publish_sql("u")).await;
+    tenants.deliver(&relay, "u2").await;
+    assert_eq!(printed_ids(&relay, 'u'), ["u1", "u2"]);
+    tenants.database.wait_confirmed(within_gap).await;
+}
+
+async fn a_tenant_without_an_order_column_is_backfilled_once_it_has_a_payload(server: Server) {
+    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    let create = format!(
+        "CREATE TABLE tenant_n (id text PRIMARY KEY, aggregate_type text, aggregate_id text,
+             created_at timestamptz NOT NULL DEFAULT clock_timestamp());
+         GRANT SELECT ON tenant_n TO {};",
+        tenants.database.name()
+    );
+    tenants.run(&(create + &tenants.publish_sql("n"))).await;
+    for id in ["n1", "n2"] {
+        tenants.run(&format!("INSERT INTO tenant_n VALUES ('{id}', 'order', 'k')")).await;
+    }
+    tenants.wait_for_parked('n', 2).await;
+
+    let skip = wait_for_skip_command(&mut relay, 'n').await;
+    run_parked_ok(&tenants.settings, &Vec::from_iter(skip.split(' ')));
+    tenants.run("ALTER TABLE tenant_n ADD payload jsonb DEFAULT '{}'").await;
+    tenants.run("INSERT INTO tenant_n VALUES ('n3', 'order', 'k')").await;
+    wait_for_event(&relay, "n3").await;
+    assert_eq!(printed_ids(&relay, 'n'), ["n1", "n2", "n3"]);
+}
+
+async fn a_parked_event_survives_the_deletion_of_its_row_during_the_survey(server: Server) {
+    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    let without_payload = tenants.create_sql("p", "").replace("payload", "body");
+    tenants.run(&(without_payload + &tenants.publish_sql("p"))).await;
+    tenants.run(&["p1", "p2"].map(insert_sql).concat()).await;
+    tenants.database.wait_confirmed(tenants.database.wal_end().await).await;
+
+    // The survey waits for this writer.
+    let writer = tenants.database.connect().await;
+    writer.run("BEGIN; DELETE FROM tenant_p WHERE id = 'p1'").await;
+    let path = "source.postgres.tables.0.former_columns";
+    relay.reload(&tenants.settings.clone().with(path, json!({"payload": "body"})));
+    relay.wait_for_log(&["configuration reloaded"]).await;
+    tenants.deliver(&relay, "a1").await;
+    writer.run("COMMIT").await;
+
+    wait_for_event(&relay, "p2").await;
+    assert_eq!(printed_ids(&relay, 'p'), ["p1", "p2"]);
+}
+
+async fn a_tenant_that_is_published_without_a_used_column_prevents_the_start(server: Server) {
+    let routes = json!([{"topic": "events", "headers": {"area": "${region}"}}]);
+    let tenants = Tenants::new(server, "wal", routes).await;
+    let create = tenants.create_sql("g", ", region text GENERATED ALWAYS AS ('eu') STORED");
+    tenants.run(&(create + &tenants.publish_sql("g"))).await;
+    assert_start_fails(&tenants, "has generated columns, which are not replicated").await;
 }
 
 async fn an_only_tenant_that_is_unpublished_prevents_the_start(server: Server) {

@@ -44,16 +44,18 @@ impl<'a, 'h> Session<'a, 'h> {
     ) -> Option<Self> {
         let settings = world.settings;
         let tables = &world.server.data.tables;
-        let mut with_published_tenant = *tables;
-        with_published_tenant[TableId::Tenant as usize].published_by = Some(0);
-        // Streaming needs a publication that covers all tables but the tenant. Polling only needs
-        // the configured names and the required columns to exist. `Orders` is the only
-        // table whose configured name can become outdated.
+        // The configured names and the required columns must exist. `Orders` is the only table
+        // whose configured name can become outdated.
         let is_readable = settings
             .includes_table(TableId::Orders, tables[TableId::Orders as usize])
             && tables.iter().all(|table| !table.lacks_column);
-        let passes_preflight =
-            settings.is_covered(&with_published_tenant) || (settings.polls && is_readable);
+        // A stream tolerates unpublished tables, provided that it has another one to serve.
+        let is_served = |id: TableId| {
+            let table = tables[id as usize];
+            table.published_by.is_some() && settings.includes_table(id, table)
+        };
+        let has_work = settings.polls || TableId::ALL.into_iter().any(is_served);
+        let passes_preflight = settings.is_covered(tables) || (is_readable && has_work);
         if !passes_preflight || tables[TableId::Orders as usize].lacks_grant {
             return None;
         }
@@ -94,6 +96,8 @@ impl<'a, 'h> Session<'a, 'h> {
 
         world.trace(("session", action as u8, slot, state.checkpoint.position));
         world.coverage.record_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
+        let is_gap_open = !settings.is_covered(&world.server.data.tables);
+        world.coverage.record_if(Reached::BackfilledDuringGap, is_gap_open && !is_stream);
         world.coverage.record_if(Reached::Drain, action == progress::SessionAction::FinishSlot);
         // A session that finishes the slot streams only up to the server's current snapshot.
         let final_snapshot =
