@@ -253,8 +253,12 @@ impl SinkClient for RabbitMqSink {
             max_body_bytes: Some(self.handle.state.lock().limits().max_body_bytes),
             ..TestStartDetails::default()
         };
-        let recreated_exchanges = self.losses.recent(&self.name);
-        SinkDiagnostics { recreated_exchanges, test_start, ..SinkDiagnostics::default() }
+        SinkDiagnostics {
+            recreated_exchanges: self.losses.recent(&self.name),
+            exchanges_recreated_at: self.losses.first_recent_at(&self.name),
+            test_start,
+            ..SinkDiagnostics::default()
+        }
     }
 
     /// Accepts one event without waiting, or returns false if there is no room. An event that can

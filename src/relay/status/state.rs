@@ -32,6 +32,10 @@ pub use failure::{Clause, ReportedFailure, ReportedOrigin, StatedFailures, join_
 pub use merged::{MergedObstacle, describe_unbound_keys, list_routing_keys};
 pub use parked::{ObstacleStatus, ParkedStatus, show_or_skip_fix};
 
+/// How long before an exchange was created again the suggested resend begins. A resend selects
+/// events by when they were written, which is before they were sent.
+const RESEND_MARGIN_MICROS: i64 = 5 * 60 * 1_000_000;
+
 /// The state of one relay.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
@@ -333,9 +337,13 @@ impl RelayStatus {
             (first, more) => format!("exchange `{first}` and {more} more were"),
         };
         let cause = format!("{subject} deleted, and the relay restores only its own bindings");
+        let recreated_at = self.sinks.iter().filter_map(|sink| sink.exchanges_recreated_at).min();
+        let since = recreated_at.unwrap_or_else(Timestamp::now).plus_micros(-RESEND_MARGIN_MICROS);
+        let resend = RESEND.with_args(["--since", since.format_with_date().as_str()]);
         let fix = format!(
             "bind the queues that `create.queues` does not list again, and resend the events that they missed before \
-             retention deletes their rows: `{RESEND} --since 1h`; the other queues get those events twice"
+             retention deletes their rows: `{resend}`, or from an earlier time if the relay had a backlog; every \
+             sink gets those events again, unless you add a filter such as `--aggregate-type`"
         );
         Some(Advice { cause, fix })
     }
@@ -479,6 +487,9 @@ pub struct SinkStatus {
     /// Exchanges that were in use, and had to be created again within the last hour.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub recreated_exchanges: Vec<String>,
+    /// When the first of those exchanges was created again.
+    #[serde(skip)]
+    pub exchanges_recreated_at: Option<Timestamp>,
     /// The open circuit breakers. The length of the list is limited.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open_breakers: Vec<BlockedDestination>,

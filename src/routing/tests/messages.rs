@@ -275,6 +275,14 @@ fn the_content_type_header_is_recognized_in_any_letter_case() {
 }
 
 #[test]
+fn a_payload_that_is_decoded_from_base64_is_binary() {
+    let route = "payload: '${payload|from_base64}'";
+    let routed = routed_message(route, (TEXT, Some("AP9B")), NULL_TEXT);
+    assert_eq!(routed.value.as_deref(), Some(&b"\x00\xffA"[..]));
+    assert_eq!(routed.content_type(), b"application/octet-stream");
+}
+
+#[test]
 fn a_structured_cloudevent_is_one_json_object() {
     let json = |payload| message_value(STRUCTURED_CLOUDEVENTS, payload, NULL_TEXT);
     let begin = r#"{"specversion":"1.0","id":"e1","source":"/shop","type":"Paid","subject":"o-7","time":"2026-11-30T09:05:00.000250Z","datacontenttype":"#;

@@ -4,9 +4,9 @@
 //! Tenant `a` is always complete, and has the column `region`, which the routes use.
 
 use std::collections::HashSet;
-use std::time::Instant;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::admin::setup::check;
 use crate::support::{Database, Relay, Server, Settings, code_spans, run_parked_ok, wait_until};
