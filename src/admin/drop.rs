@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 
 pub use self::trial::plan_trial;
 use super::connection::{self, admin_settings};
-use crate::config::{Config, PostgresConfig, Secret, Shard};
-use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
+use crate::config::{Config, FleetMember, PostgresConfig, Secret, Shard};
+use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState, connect};
 use crate::postgres::setup::teardown::{self, RelayToDrop};
 use crate::postgres::store::extra_row::incomplete;
 use crate::postgres::store::shards::members::Members;
@@ -73,6 +73,16 @@ impl DropPlan {
     }
 }
 
+/// Whether the slot of `member` belongs to another file of its directory, so that `member` has
+/// nothing to drop.
+pub async fn is_copy(source: &PostgresConfig, member: &FleetMember) -> Result<bool, Failure> {
+    let Some(slot) = &source.slot else { return Ok(false) };
+    let session = connect(&Settings::from_source(source)?, "pgoutbox drop").await?;
+    let stored = StoredState::read(&session, slot).await?;
+    let owner = stored.and_then(|stored| stored.other_member(member));
+    Ok(owner.is_some_and(|owner| owner.has_slot(slot).unwrap_or(false)))
+}
+
 /// Determines which objects to drop and which to keep.
 pub async fn plan(
     config: &Config<PostgresConfig>,
@@ -94,7 +104,7 @@ async fn plan_with_session(
     let requested_slot = options.slot.as_deref();
     if requested_slot.is_none() {
         // A copied file must not drop the slot of its original.
-        Box::pin(deployment::check_member_may_use_slot(&session, config)).await?;
+        Box::pin(deployment::check_member_may_drop_slot(&session, config)).await?;
     }
     let set = requested_slot.or(source.sharding.set_name.as_deref());
     let members = match requested_slot {

@@ -25,7 +25,7 @@ use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::slot;
 use crate::postgres::state::{Deployment, DeploymentKind, State};
 use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::shell;
 
 impl StoredState {
@@ -54,6 +54,15 @@ impl StoredState {
         // For a relay that only polls, a slot of the same name belongs to another client.
         let is_streaming = self.may_own_slot() && slot.is_some_and(|slot| slot.holder.is_some());
         Ok(is_streaming || lease::other_holder(session, name).await?.is_some())
+    }
+
+    /// Returns the relay that has set up or last run this state as a file in the directory of
+    /// `member`, unless that is `member` itself. The file need not exist.
+    pub fn other_member(&self, member: &FleetMember) -> Option<FleetMember> {
+        // A state that was restored from a dump names the relay of another database.
+        let deployment = self.recorded_deployment().filter(|_| self.is_trusted)?;
+        let owner = FleetMember::new(&member.directory, deployment.relay_name.as_deref()?).ok()?;
+        (owner.name != member.name).then_some(owner)
     }
 
     /// Returns the deployment that the state records, or `None` if an earlier release wrote the
@@ -85,16 +94,43 @@ pub async fn check_trial_may_use_state(
         .fix("stop this command and run it again, which shows the events without consuming them"))
 }
 
-/// Reads the stored state of a fleet's member, and applies [`check_member_may_use_state`] to it.
-/// Reads nothing for any other relay.
+/// What a fleet's member is about to do with its slot, which decides the fix of a refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SlotUse {
+    /// It sets the slot up, or delivers its events.
+    Run,
+    Drop,
+}
+
+/// Fails if this process is a fleet's member whose slot belongs to another file of its directory.
 pub async fn check_member_may_use_slot(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<(), Failure> {
+    check_slot_owner(session, config, SlotUse::Run).await
+}
+
+/// Like [`check_member_may_use_slot`], but the fix says how to remove the member.
+pub async fn check_member_may_drop_slot(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+) -> Result<(), Failure> {
+    check_slot_owner(session, config, SlotUse::Drop).await
+}
+
+/// Reads the stored state of a fleet's member, and applies [`check_member_may_use_state`] to it.
+/// Reads nothing for any other relay.
+async fn check_slot_owner(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+    slot_use: SlotUse,
+) -> Result<(), Failure> {
     let (Some(_), Some(slot)) = (&config.member, &config.source.slot) else { return Ok(()) };
     match StoredState::read(session, slot).await {
-        Ok(Some(stored)) => check_member_may_use_state(config, &stored),
-        // Nobody can use an unreadable state, and the steps that need it explain that failure.
+        Ok(Some(stored)) => check_member_may_use_state(config, &stored, slot_use),
+        // A later step could read the state after all, and would use it unchecked.
+        Err(failure) if failure.class() == FailureClass::Transient => Err(failure),
+        // Nobody can use a state that stays unreadable, and the steps that need it explain why.
         Ok(None) | Err(_) => Ok(()),
     }
 }
@@ -104,13 +140,10 @@ pub async fn check_member_may_use_slot(
 fn check_member_may_use_state(
     config: &Config<PostgresConfig>,
     stored: &StoredState,
+    slot_use: SlotUse,
 ) -> Result<(), Failure> {
     let Some(member) = &config.member else { return Ok(()) };
-    // A state that was restored from a dump names the relay of another database.
-    let deployment = stored.recorded_deployment().filter(|_| stored.is_trusted);
-    let owner_name = deployment.and_then(|it| it.relay_name.as_deref());
-    let owner = owner_name.and_then(|name| FleetMember::new(&member.directory, name).ok());
-    let Some(owner) = owner.filter(|owner| owner.name != member.name) else { return Ok(()) };
+    let Some(owner) = stored.other_member(member) else { return Ok(()) };
 
     let slot = &stored.row.slot;
     let ownership = format!("slot `{slot}` belongs to `{}.yaml`", owner.name);
@@ -118,6 +151,11 @@ fn check_member_may_use_state(
     let reload = format!("pgoutbox reload -c {directory}");
     match owner.has_slot(slot) {
         Ok(false) => Ok(()),
+        Ok(true) if slot_use == SlotUse::Drop => {
+            let message = format!("{ownership}, so `{}.yaml` has nothing to drop", member.name);
+            let fix = format!("remove `{}.yaml`, and run `{reload}`", member.name);
+            Err(Failure::fixable(message).fix(fix))
+        }
         Ok(true) => {
             let message = format!("{ownership}, so this relay would consume that one's events");
             Err(Failure::fixable(message).fix(format!(
@@ -141,7 +179,7 @@ pub async fn record_takeover(
     stored: &StoredState,
     state: &mut State,
 ) -> Result<(), Failure> {
-    check_member_may_use_state(config, stored)?;
+    check_member_may_use_state(config, stored, SlotUse::Run)?;
     let mut own = Deployment::of(config);
     if let Some(previous) = stored.recorded_deployment()
         && !previous.has_same_sinks(&own)

@@ -184,7 +184,8 @@ fn parse_applied(
         return RelayText::revision(file, config);
     }
     let digest = file.digest();
-    let content = Arc::new(RelayText { file, source: previous.content.source.clone() });
+    let RelayText { source, member, .. } = &*previous.content;
+    let content = Arc::new(RelayText { file, source: source.clone(), member: member.clone() });
     Revision { digest, content, ..previous.clone() }
 }
 

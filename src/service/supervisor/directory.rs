@@ -11,8 +11,8 @@ use tracing::{info, warn};
 
 use super::plan::{DirectoryRefusal, RelayFiles, Revision};
 use crate::config::{
-    Config, ConfigFile, FLEET_FILE, FleetConfig, FleetDirectory, FleetEntry, LoadedRelay, Severity,
-    SourceConfig, StreamKey, WatchedFile,
+    Config, ConfigFile, FLEET_FILE, FleetConfig, FleetDirectory, FleetEntry, FleetMember,
+    LoadedRelay, Severity, SourceConfig, StreamKey, WatchedFile,
 };
 use crate::primitives::advice::{Advice, CHECK, RELOAD};
 use crate::primitives::failure::Failure;
@@ -27,6 +27,7 @@ const SECRET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct RelayText {
     pub(super) file: ConfigFile,
     pub(super) source: SourceConfig,
+    pub(super) member: Option<FleetMember>,
 }
 
 impl RelayText {
@@ -36,7 +37,7 @@ impl RelayText {
             digest: file.digest(),
             stream: StreamKey::of(&config),
             grace_period: config.grace_period,
-            content: Arc::new(Self { file, source: config.source }),
+            content: Arc::new(Self { file, source: config.source, member: config.member }),
         }
     }
 }

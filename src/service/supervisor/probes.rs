@@ -12,9 +12,10 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::directory::RelayText;
+use crate::admin::drop::is_copy;
 use crate::admin::token::read_stored_token;
-use crate::config::SourceConfig;
 use crate::net::http_client::LoopbackClient;
+use crate::primitives::failure::Failure;
 
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,23 +53,34 @@ pub(super) async fn stored_state(
     let mut checks = JoinSet::new();
     for (name, text) in relays {
         checks.spawn(async move {
-            let has_state = has_stored_state(&name, &text.source).await;
+            let has_state = has_stored_state(&name, &text).await;
             (name, has_state)
         });
     }
     checks.join_all().await
 }
 
-/// A running relay stores its token with its state, and `drop` deletes both.
-async fn has_stored_state(name: &str, source: &SourceConfig) -> Option<bool> {
-    match timeout(DATABASE_TIMEOUT, Box::pin(read_stored_token(source))).await.ok()? {
-        Ok(token) => Some(token.is_some()),
+async fn has_stored_state(name: &str, text: &RelayText) -> Option<bool> {
+    match timeout(DATABASE_TIMEOUT, Box::pin(has_own_token(text))).await.ok()? {
+        Ok(has_token) => Some(has_token),
         // Dropping a tenant's database drops its slots too.
         Err(failure) if failure.error_code() == Some(NO_SUCH_DATABASE) => Some(false),
         Err(failure) => {
             debug!(relay = name, %failure, "cannot tell whether the relay has been dropped");
             None
         }
+    }
+}
+
+/// A running relay stores its token with its state, and `drop` deletes both. The token that a
+/// copied file finds is its original's.
+async fn has_own_token(text: &RelayText) -> Result<bool, Failure> {
+    if read_stored_token(&text.source).await?.is_none() {
+        return Ok(false);
+    }
+    match (text.source.postgres(), &text.member) {
+        (Some(source), Some(member)) => Ok(!Box::pin(is_copy(source, member)).await?),
+        _ => Ok(true),
     }
 }
 

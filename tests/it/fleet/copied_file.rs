@@ -1,11 +1,17 @@
 //! Tests a copied file that keeps its slot, and reaches the same server under another address.
 
+use serde_json::Value;
+
 use super::Tenant;
 use crate::support::{
     Fleet, FleetFiles, Proxy, Relay, Server, Settings, Topics, code_spans, kafka_brokers,
 };
 
-on_postgres!(a_copy_is_refused_until_it_has_its_own_slot, a_renamed_file_keeps_its_slot);
+on_postgres!(
+    a_copy_is_refused_until_it_has_its_own_slot,
+    a_copy_is_removed_as_its_drop_advises,
+    a_renamed_file_keeps_its_slot
+);
 
 const REFUSAL: &str = "belongs to `original.yaml`";
 
@@ -47,6 +53,30 @@ async fn a_copy_is_refused_until_it_has_its_own_slot(server: Server) {
     }
     fleet.wait_streaming("copy").await;
     original.assert_delivers(2).await;
+}
+
+async fn a_copy_is_removed_as_its_drop_advises(server: Server) {
+    let files = FleetFiles::new();
+    let original = Tenant::add(&files, server, "original").await;
+    let database = &original.database;
+    let proxy = Proxy::start(database.cluster().port()).await;
+    let copy =
+        original.settings.clone().with("source.postgres.url", database.relay_url_at(proxy.port()));
+    files.write_relay("copy", &copy);
+    let mut fleet = Fleet::start(&files, &[]);
+    fleet.supervisor.wait_for_log(&[REFUSAL]).await;
+    fleet.wait_streaming("original").await;
+
+    let refusal = refusal_of(&files, &["drop", "--name", "copy", "--force", "--yes"]);
+    assert!(refusal.contains("remove `copy.yaml`"), "{refusal}");
+    assert!(!refusal.contains("pgoutbox init"), "{refusal}");
+    files.remove("copy");
+    fleet.reload().await;
+
+    // A removed relay that has left a slot behind would stay in the list.
+    let is_unlisted = |status: &Value| status["relays"].as_array().unwrap().len() == 1;
+    fleet.wait_status("the copy to be unlisted", is_unlisted).await;
+    original.assert_delivers(1).await;
 }
 
 async fn a_renamed_file_keeps_its_slot(server: Server) {
