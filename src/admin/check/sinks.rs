@@ -96,7 +96,8 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
         }
         findings.extend(broker_findings);
     }
-    Ok(results.into_iter().map(connection_finding).chain(findings).collect())
+    let connections = results.into_iter().map(|result| connection_finding(config, result));
+    Ok(connections.chain(findings).collect())
 }
 
 fn destinations_of_sink(all: &[(usize, Destination)], sink_index: usize) -> Vec<Destination> {
@@ -161,10 +162,19 @@ fn test_start_findings(subject: &str, details: &TestStartDetails) -> Vec<Finding
 }
 
 /// Reports whether the sink could connect, and lists the destinations that its routes name
-/// literally.
-fn connection_finding(TestStartResult { sink, outcome }: TestStartResult) -> Finding {
+/// literally. A webhook's are not listed, because its test start does not look at them.
+fn connection_finding(
+    config: &Config,
+    TestStartResult { sink, outcome }: TestStartResult,
+) -> Finding {
     let subject = format!("sink `{sink}`");
+    let is_webhook =
+        config.sinks.iter().any(|(name, it)| *name == sink && matches!(it, SinkConfig::Http(_)));
     match outcome {
+        Ok(_) if is_webhook => Finding::ok(
+            subject,
+            "connected; no request was sent, so whether it accepts events is not tested",
+        ),
         Ok(FixedDestinations { kind, names, .. }) if names.is_empty() => {
             Finding::ok(subject, format!("connected; {kind}s depend on the events"))
         }

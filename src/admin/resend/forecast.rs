@@ -140,7 +140,8 @@ impl ResendForecast {
         }
         let matches = (self.sendable + self.omitted()).saturating_sub(self.later_events);
         Some(format!(
-            "{} will be followed by {} of the same keys; `--only` omits those",
+            "{} will be followed by {} of the same keys; the option `--only` of `pgoutbox resend` \
+             omits those",
             counted(matches, "selected event"),
             counted(self.later_events, "later event")
         ))

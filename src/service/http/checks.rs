@@ -35,12 +35,12 @@ impl CheckRunner {
         self.0.lock().clone()
     }
 
-    /// Starts a run with the relay's current configuration, and returns immediately. Fails if a run
-    /// is in progress.
-    pub(super) fn start(&self, config: Arc<Config>) -> Result<(), Failure> {
+    /// Starts a run with the relay's current configuration, and returns immediately. A run that is
+    /// already in progress serves this request too.
+    pub(super) fn start(&self, config: Arc<Config>) {
         let was_running = std::mem::replace(&mut self.0.lock().is_running, true);
         if was_running {
-            return Err(Failure::definite("a check is already running"));
+            return;
         }
 
         let report = Arc::clone(&self.0);
@@ -54,6 +54,5 @@ impl CheckRunner {
             let at = Some(Timestamp::now());
             *report.lock() = CheckReport { is_running: false, at, findings };
         });
-        Ok(())
     }
 }

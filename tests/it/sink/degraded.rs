@@ -58,6 +58,28 @@ async fn a_hanging_path_is_parked_with_few_attempts_and_shown_as_an_open_breaker
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_web_ui_names_a_failing_webhook_and_its_check_says_what_it_has_tested() {
+    let (server, outbox) = set_up_webhook(json!({})).await;
+    server.respond_with(|_| 503);
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.database.insert("order", "a", 1).await;
+    let mut browser = Browser::start().await;
+    browser.open(&outbox.settings.web_ui_link()).await;
+    browser.wait_for("#problem", &["Cause in sink out"]).await;
+    browser.show_tab("sinks").await;
+    browser.wait_for("#sink-list", &["/ (the sink's URL)"]).await;
+
+    // Both clicks send a request, because the page learns of a run only with its next poll.
+    browser.show_tab("system").await;
+    let double_click = "for (const _ of [1, 2]) document.querySelector('#check button').click()";
+    browser.evaluate(double_click).await;
+    browser.wait_for("#check", &["Run again", "no request was sent"]).await;
+    browser.wait_for("#check-problems", &["running relay"]).await;
+    assert_eq!(browser.evaluate("document.querySelector('#notice').textContent").await, "");
+    browser.assert_accessible("a check beside a problem").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rate_limited_receiver_is_shown_as_throttled_and_is_not_flooded() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     let requests_per_second = 20;

@@ -98,6 +98,25 @@ async fn parked_keys_and_their_events_are_paged_in_both_directions() {
     let mut keys = read_both_pages(&mut browser, KEY_BUTTONS, KEY_PAGER).await;
     keys.sort();
     assert_eq!(keys, expected_keys);
+
+    // A search finds a key on any page, and clearing it brings the list back.
+    browser.tab_to("#key-filter").await;
+    browser.type_text("k23").await;
+    browser.press_enter().await;
+    let found = wait_for_entries(&mut browser, EVENT_IDS, 1).await;
+    assert_eq!(found, [fixture.database.event_id(23).await]);
+    browser.assert_accessible("a found key").await;
+    browser.evaluate("document.execCommand('selectAll'); document.execCommand('delete')").await;
+    wait_for_entries(&mut browser, KEY_BUTTONS, PAGE_SIZE).await;
+
+    // When the keys of the second page are gone, the first page is shown.
+    browser.activate(&format!("{KEY_PAGER} [data-key=next]")).await;
+    for label in wait_for_entries(&mut browser, KEY_BUTTONS, 2).await {
+        let key = label.strip_prefix("Key ").unwrap();
+        let skip = format!("pgoutbox parked skip --key {key} --reason obsolete");
+        Relay::run_command_line(&fixture.settings, &skip);
+    }
+    wait_for_entries(&mut browser, KEY_BUTTONS, PAGE_SIZE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

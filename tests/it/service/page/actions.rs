@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::{HTML, set_up_outbox};
 use crate::support::{
-    Browser, Database, EXCHANGE, Proxy, QueueKind, Rabbit, RabbitVersion, Relay, Server, Settings,
-    wait_until,
+    Browser, Database, EXCHANGE, Proxy, QueueKind, Rabbit, RabbitVersion, Relay, Screen, Server,
+    Settings, wait_until,
 };
 
 const CONFIRM_BUTTON: &str = "dialog[open] [type=submit]";
@@ -46,9 +46,22 @@ async fn a_missing_binding_and_an_outage_are_handled_from_the_first_screen() {
     browser.show_tab("overview").await;
     proxy.close().await;
     browser.wait_for_verdict("Delivery is interrupted").await;
+    browser.resize(Screen::PHONE).await;
+    let is_lag_on_first_screen =
+        "document.querySelector('#lag').getBoundingClientRect().bottom + scrollY < innerHeight";
+    assert_eq!(browser.evaluate(is_lag_on_first_screen).await, true);
     browser.assert_layout_fits("an outage").await;
     browser.click("#problem [data-key=check]").await;
-    browser.wait_for("#check", &["Run again", "tasks"]).await;
+    browser.wait_for("#check", &["Run again", "tasks", " UTC."]).await;
+
+    // A request that gets no answer may still have reached the relay.
+    browser
+        .evaluate("window.fetch = () => Promise.reject(new TypeError('Failed to fetch')); 0")
+        .await;
+    browser.click("#check button").await;
+    browser
+        .wait_for("#notice", &["connection to the relay has failed", "may have taken effect"])
+        .await;
 }
 
 async fn unfold_the_command(browser: &mut Browser) {

@@ -32,15 +32,34 @@ function rememberedToken() {
  */
 export async function ask(path, request) {
   const token = rememberedToken();
-  const response = await fetch(path, {
-    method: request ? "POST" : "GET",
-    headers: { "Content-Type": "application/json", ...(token && { Authorization: `Bearer ${token}` }) },
-    body: request && JSON.stringify(request),
-    signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
-  });
-  const answer = await response.json();
+  let response;
+  let answer;
+  try {
+    response = await fetch(path, {
+      method: request ? "POST" : "GET",
+      headers: { "Content-Type": "application/json", ...(token && { Authorization: `Bearer ${token}` }) },
+      body: request && JSON.stringify(request),
+      signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
+    });
+    answer = await response.json();
+  } catch (cause) {
+    const message = describeMissingAnswer(cause, response);
+    const fix = request && "the request may have taken effect, so look at the page before you repeat it";
+    throw Object.assign(new Error(message, { cause }), { fix });
+  }
   if (response.ok) return answer;
   throw Object.assign(new Error(answer.error), { fix: answer.fix });
+}
+
+/**
+ * Says why a request has no answer. A browser's own message, such as "Failed to fetch", does not.
+ * @param {unknown} cause
+ * @param {Response | undefined} response
+ */
+function describeMissingAnswer(cause, response) {
+  if (cause instanceof DOMException && cause.name === "TimeoutError") return `the relay did not answer within ${REQUEST_TIMEOUT_MS / 1000} s`;
+  if (response && cause instanceof SyntaxError) return `the answer has the HTTP status ${response.status}, and none of the relay's data`;
+  return "the connection to the relay has failed";
 }
 
 /**

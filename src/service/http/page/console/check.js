@@ -5,7 +5,7 @@ import { find, make, patch } from "./dom.js";
 import { fixBlock } from "./fix.js";
 import { clock } from "./format.js";
 import { announceError } from "./notice.js";
-import { button, note, panelHead, prose, tonedRow } from "./render.js";
+import { SEVERITY_TONES, button, note, panelHead, prose, tonedRow } from "./render.js";
 
 /** @import { Finding, Page, Tone } from "./types.js" */
 
@@ -20,8 +20,22 @@ export function displayCheck(page) {
   const run = button("check", isRunning ? "Running…" : idleLabel, () => start(page), { "aria-disabled": isRunning ? "true" : null });
   const rows = findings.map(({ severity, subject, message, fix }, index) => tonedRow(FINDING_TONES[severity] ?? "plain",
     make("p", {}, make("b", {}, ...prose(subject)), " ", ...prose(message)), fix ? fixBlock(fix, `check ${index}`) : null));
-  const subtitle = note(...prose(at ? `It last ran at ${clock(at)}.` : "This runs `pgoutbox check`, which is read-only."));
-  patch(find("#check"), [panelHead(["Check"], subtitle, run), make("ul", { class: "rows", "aria-live": "polite" }, ...rows)]);
+  const subtitle = note(`It tests the setup and the connections, and sends no event.${at ? ` It last ran at ${clock(at)}.` : ""}`);
+  patch(find("#check"), [
+    panelHead(["Check"], subtitle, run),
+    make("ul", { id: "check-problems", class: "rows" }, ...(at ? problemRows(page) : [])),
+    make("ul", { class: "rows", "aria-live": "polite" }, ...rows),
+  ]);
+}
+
+/**
+ * Lists the relay's current problems, such as a pause or a failing webhook, beside which every finding can be good.
+ * @param {Page} page
+ */
+function problemRows({ attention }) {
+  const problems = attention.filter((entry) => entry.section === "problems");
+  return problems.map(({ severity, cause }) =>
+    tonedRow(SEVERITY_TONES[severity], make("p", {}, make("b", {}, "running relay"), " ", ...prose(cause))));
 }
 
 /**

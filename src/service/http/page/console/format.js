@@ -1,13 +1,13 @@
-// Formats numbers, sizes and times. Times of day are in the browser's time zone.
+// Formats numbers, sizes and times. Times of day are in UTC, like those in the relay's own texts.
 
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 const [MINUTE, HOUR, DAY] = [60, 3600, 86_400];
 
 const NUMBER = new Intl.NumberFormat("en");
-const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const SHORT_CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
-const DAY_AND_CLOCK = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
-const DATE_AND_TIME = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium", timeZone: "UTC" });
+const SHORT_CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "short", timeZone: "UTC" });
+const DAY_AND_CLOCK = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", timeZone: "UTC" });
+const DATE_AND_TIME = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium", timeZone: "UTC" });
 
 /** @param {number} count */
 export const number = (count) => NUMBER.format(count);
@@ -49,7 +49,7 @@ export function duration(seconds) {
 export const secondsBetween = (earlier, later) => Math.max(Date.parse(later) - Date.parse(earlier), 0) / 1000;
 
 /** @param {string | number} time */
-export const clock = (time) => CLOCK.format(new Date(time));
+export const clock = (time) => `${CLOCK.format(new Date(time))} UTC`;
 
 /**
  * Formats a time to the minute, with its day if it is far from now.
@@ -58,20 +58,20 @@ export const clock = (time) => CLOCK.format(new Date(time));
 export function shortTime(time) {
   const date = new Date(time);
   const isNear = Math.abs(date.getTime() - Date.now()) < (DAY / 2) * 1000;
-  return (isNear ? SHORT_CLOCK : DAY_AND_CLOCK).format(date);
+  return `${(isNear ? SHORT_CLOCK : DAY_AND_CLOCK).format(date)} UTC`;
 }
 
 /** @param {string} time */
-export const dateAndTime = (time) => DATE_AND_TIME.format(new Date(time));
+export const dateAndTime = (time) => `${DATE_AND_TIME.format(new Date(time))} UTC`;
 
 /** @param {string} text */
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /**
- * Leaves out an empty routing key, as `Destination::label` does.
+ * Leaves out an empty routing key, as `Destination::label` does, and explains a webhook's default path.
  * @param {string} name
  */
-export const destinationLabel = (name) => name.replace(/, routing key $/, "");
+export const destinationLabel = (name) => (name === "/" ? "/ (the sink's URL)" : name.replace(/, routing key $/, ""));
 
 /** @param {number[]} numbers */
 export const sum = (numbers) => numbers.reduce((total, term) => total + term, 0);

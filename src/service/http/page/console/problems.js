@@ -57,7 +57,7 @@ function card(problem, page) {
 
   const attributes = { id: "problem", class: isWordy ? "panel wordy" : "panel", "data-tone": SEVERITY_TONES[problem.severity] };
   return make("article", { ...attributes, "aria-label": "Problem" },
-    make("div", {}, label("Cause"),
+    make("div", {}, label(problem.origin.sink ? `Cause in sink ${problem.origin.sink}` : "Cause"),
       make("h2", { id: "sentence", class: "statement" }, ...sentence(problem.cause)),
       detail ? make("details", { id: "detail", class: "note" },
         make("summary", {}, ...prose(detail)), ...moreDetails.map((text) => make("p", {}, ...prose(text)))) : null,
