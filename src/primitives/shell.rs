@@ -15,6 +15,19 @@ pub fn command<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> String {
     quoted.join(" ")
 }
 
+/// Returns `text` as it is, or quoted as one argument if a reader could otherwise mistake it for
+/// another text. That is so if it is empty, has invisible characters other than single spaces
+/// between words, or begins like a quoted text.
+pub fn quote_if_unclear(text: &str) -> Cow<'_, str> {
+    let is_invisible = |c: char| c.is_whitespace() || is_unprintable(c);
+    let is_unclear = |word: &str| word.is_empty() || word.contains(is_invisible);
+    if text.starts_with(['\'', '"']) || text.split(' ').any(is_unclear) {
+        quote(text)
+    } else {
+        Cow::Borrowed(text)
+    }
+}
+
 /// Quotes `word` in the simplest safe way: not at all, in single quotes, or as `"$(printf '…')"`
 /// with octal escapes.
 fn quote(word: &str) -> Cow<'_, str> {
@@ -55,6 +68,15 @@ mod tests {
 
     use super::*;
     use crate::primitives::special_text;
+
+    #[test]
+    fn only_a_text_that_could_be_mistaken_is_quoted() {
+        for clear in ["a b", r"CORP\alice", "O'Brien", "Müller/7"] {
+            assert_eq!(quote_if_unclear(clear), clear);
+        }
+        let quoted = ["", "a  b", " a b ", "a\tb"].map(quote_if_unclear);
+        assert_eq!(quoted, ["''", "'a  b'", "' a b '", r#""$(printf 'a\011b')""#]);
+    }
 
     #[test]
     fn only_words_that_need_it_are_quoted() {

@@ -6,6 +6,7 @@
 
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::{PARKED_RETRY, PARKED_SKIP};
+use crate::primitives::shell::quote_if_unclear;
 use crate::primitives::terminal::truncate_with_ellipsis;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::parked::{ParkedState, qualified_name};
@@ -17,7 +18,8 @@ const MAX_VALUE_CHARS: usize = 300;
 
 /// Formats an event as an entry of a list. `with_table` adds a line that names its table.
 pub(super) fn list_entry_lines(event: &ParkedEventSummary, with_table: bool) -> Vec<StatusLine> {
-    let key = event.key.as_ref().map_or_else(String::new, |key| format!(", key {key}"));
+    let key = event.key.as_deref().map(quote_if_unclear);
+    let key = key.map_or_else(String::new, |key| format!(", key {key}"));
     let mut lines = vec![
         StatusLine::new("event", format!("{}{key}", type_and_id(event))),
         StatusLine::new("to", describe_destination(event)),
@@ -33,7 +35,9 @@ pub(super) fn list_entry_lines(event: &ParkedEventSummary, with_table: bool) -> 
 pub(super) fn detail_lines(ParkedRow { summary: event, columns }: &ParkedRow) -> Vec<StatusLine> {
     let ParkedEventSummary { schema, table, commit_lsn, committed_at, bytes, .. } = event;
     let mut lines = vec![StatusLine::new("event", type_and_id(event))];
-    lines.extend(event.key.as_ref().map(|key| StatusLine::new("key", key)));
+    lines.extend(
+        event.key.as_ref().map(|key| StatusLine::new("key", quote_if_unclear(key).into_owned())),
+    );
     lines.push(StatusLine::new("to", describe_destination(event)));
     lines.extend(state_lines(event));
     lines.extend(event.last_tried_at.map(|at| StatusLine::new("last tried", at.to_string())));

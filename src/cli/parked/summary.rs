@@ -9,6 +9,7 @@ use std::collections::{HashMap, HashSet};
 use super::{QueueIdentity, queue_identity};
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::{PARKED_LIST, PARKED_SHOW};
+use crate::primitives::shell::quote_if_unclear;
 use crate::primitives::terminal::truncate_with_ellipsis;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
@@ -106,7 +107,10 @@ fn row_cells(first: &ParkedEventSummary, events: u64, now: Timestamp) -> [String
         ParkedState::Parked | ParkedState::Skipped => "",
     };
     [
-        truncate_with_ellipsis(first.key.as_deref().unwrap_or("(none)"), MAX_CELL_CHARS),
+        truncate_with_ellipsis(
+            &quote_if_unclear(first.key.as_deref().unwrap_or("(none)")),
+            MAX_CELL_CHARS,
+        ),
         format!("{}{state}", cause_label(first)),
         events.to_string(),
         show_seconds(now.seconds_since(first.committed_at).max(0.0)),

@@ -8,7 +8,8 @@
 
 use std::time::Duration;
 
-use super::operator::{ERROR_CONTEXT, read_encoding, summary_columns_sql};
+use super::operator::{ERROR_CONTEXT, make_readable, read_encoding, summary_columns_sql};
+use super::text::readable;
 use crate::outbox::Place;
 use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
@@ -45,7 +46,11 @@ pub async fn list_queues(
              ORDER BY unit_hash, commit_lsn, ordinal LIMIT 1) AS head
          ORDER BY queue.hash"
     );
-    session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await
+    let mut queues: Vec<ListedQueue> = session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await?;
+    for queue in &mut queues {
+        make_event_readable(&mut queue.first);
+    }
+    Ok(queues)
 }
 
 /// Returns the first `limit` selected events, oldest first, without the skipped ones. Events that
@@ -67,12 +72,8 @@ pub async fn list_events(
         conditions.push(format!("(commit_lsn, ordinal) > ('{commit_lsn}'::pg_lsn, {ordinal})"));
     }
     if let Some(key) = &selection.key {
-        // The operator may give the key as the application wrote it, or with the escapes that a
-        // listing shows.
-        let encoding = read_encoding(session).await?;
-        let escaped = encoding.escape(key.as_bytes());
-        let spellings =
-            text_array(encoding.verbatim(key.as_bytes()).into_iter().chain([&*escaped]));
+        let stored_keys = read_encoding(session).await?.stored_forms(key);
+        let spellings = text_array(stored_keys.iter().map(String::as_str));
         conditions.push(format!(
             "(aggregate_id = ANY ({spellings}) OR array_to_string(key, '/', '') = ANY ({spellings}))"
         ));
@@ -84,7 +85,16 @@ pub async fn list_events(
         "SELECT {summary}, aggregate_id FROM pgoutbox.parked
          WHERE {conditions} ORDER BY {order} FETCH FIRST {limit} ROWS WITH TIES"
     );
-    session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await
+    let mut events: Vec<ListedEvent> = session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await?;
+    for event in &mut events {
+        make_event_readable(event);
+    }
+    Ok(events)
+}
+
+fn make_event_readable(event: &mut ListedEvent) {
+    make_readable(&mut event.summary);
+    event.aggregate_id = event.aggregate_id.as_deref().map(readable);
 }
 
 /// Returns the condition that `unit_hash` equals the SQL expression `hash`. The condition is

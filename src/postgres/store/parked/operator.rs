@@ -7,8 +7,8 @@ use serde::Deserialize;
 use tokio_postgres::types::ToSql;
 
 use super::EpochClaim;
-use super::stored::{IS_ERASED, unescape_string};
-use super::text::TextEncoding;
+use super::stored::IS_ERASED;
+use super::text::{TextEncoding, readable};
 use crate::outbox::Place;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -19,8 +19,8 @@ use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 
 pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// Returns the select list for a [`ParkedEventSummary`]. Texts stay escaped, so that an operator
-/// can type them into a filter. `rtrim` removes the count of rejections that may follow the class.
+/// Returns the select list for a [`ParkedEventSummary`]. Pass each result to
+/// [`make_readable`]. `rtrim` removes the count of rejections that may follow the class.
 pub(super) fn summary_columns_sql() -> String {
     format!(
         "id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
@@ -31,12 +31,21 @@ pub(super) fn summary_columns_sql() -> String {
     )
 }
 
+/// Replaces the escaped texts of a summary that was just read with their [`readable`] forms.
+pub(super) fn make_readable(summary: &mut ParkedEventSummary) {
+    let ParkedEventSummary { id, sink, destination, key, event_type, schema, table, .. } = summary;
+    let optional = [sink, key, event_type].into_iter().flatten();
+    for text in [id, destination, schema, table].into_iter().chain(optional) {
+        *text = readable(text);
+    }
+}
+
 /// An SQL expression for `schema.table`. A logical message has no schema, and yields only its
 /// prefix.
 const QUALIFIED_TABLE_SQL: &str = "concat_ws('.', nullif(table_schema, ''), table_name)";
 
-/// A [`ParkedFilter`] as query parameters. Each list has the operator's texts both verbatim and
-/// escaped, so that either spelling matches. `None` matches every event.
+/// A [`ParkedFilter`] as query parameters. Each list has the stored forms of the operator's
+/// texts. `None` matches every event.
 pub(super) struct FilterParameters {
     ids: Option<Vec<String>>,
     /// An aggregate ID, or the parts of an ordering key joined with `/`.
@@ -52,10 +61,8 @@ impl FilterParameters {
     /// Returns `None` if the filter selects nothing, because it has neither a condition nor `all`.
     pub(super) fn new(filter: &ParkedFilter, encoding: TextEncoding) -> Option<Self> {
         let spellings = |texts: &[String]| {
-            // `verbatim` omits a text that the database can store only with escapes.
-            let plain = texts.iter().filter_map(|text| encoding.verbatim(text.as_bytes()));
-            let stored = texts.iter().map(|text| encoding.escape(text.as_bytes()).into_owned());
-            (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
+            let stored = texts.iter().flat_map(|text| encoding.stored_forms(text));
+            (!texts.is_empty()).then(|| stored.collect())
         };
         // `held` is not a condition. It lists events in the relay's memory, which only
         // `check_unambiguous` needs.
@@ -137,9 +144,12 @@ pub async fn find(
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
     let leading_parameters: [&(dyn ToSql + Sync); 5] =
         [&slot, &states, &position, &ordinal, &limit];
-    session
-        .read(ERROR_CONTEXT, &sql, &[&leading_parameters[..], &criteria.parameters()].concat())
-        .await
+    let parameters = [&leading_parameters[..], &criteria.parameters()].concat();
+    let mut found = session.read::<ParkedEventSummary>(ERROR_CONTEXT, &sql, &parameters).await?;
+    for summary in &mut found {
+        make_readable(summary);
+    }
+    Ok(found)
 }
 
 /// Fails if one of the filter's IDs selects events of several tables.
@@ -169,9 +179,8 @@ pub async fn check_unambiguous(
             &[&leading_parameters[..], &criteria.parameters()].concat(),
         )
         .await?;
-    let stored = stored
-        .iter()
-        .map(|it| EventName { id: unescape_string(&it.id), table: unescape_string(&it.table) });
+    let stored =
+        stored.iter().map(|it| EventName { id: readable(&it.id), table: readable(&it.table) });
 
     // The events that the relay still holds in memory count too.
     let mut tables_by_id: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -197,31 +206,39 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
         summary: ParkedEventSummary,
         column_names: Vec<String>,
         column_values: Vec<Option<String>>,
+        /// Whether `column_values` are escaped.
+        is_escaped: bool,
         /// The length of each value that was too large to store, or `None` if all values are
         /// stored.
         column_lengths: Option<Vec<Option<u64>>>,
     }
 
-    let encoding = read_encoding(session).await?;
-    let id_spellings = [
-        encoding.verbatim(id.as_bytes()).map(str::to_owned),
-        Some(encoding.escape(id.as_bytes()).into()),
-    ];
+    let stored_ids = read_encoding(session).await?.stored_forms(id);
     let summary = summary_columns_sql();
     let sql = format!(
-        "SELECT {summary}, column_names, column_values, column_lengths
+        "SELECT {summary}, column_names, column_values, is_escaped, column_lengths
          FROM pgoutbox.parked WHERE slot = $1 AND id = ANY ($2) ORDER BY commit_lsn, ordinal"
     );
 
     let to_parked_row = |event: EventWithColumns| {
-        let EventWithColumns { summary, column_names, column_values, column_lengths } = event;
+        let EventWithColumns {
+            mut summary,
+            column_names,
+            column_values,
+            is_escaped,
+            column_lengths,
+        } = event;
+        make_readable(&mut summary);
         // If no lengths are stored, every column gets `None`.
         let lengths = column_lengths.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
-        let values = column_names.into_iter().zip(column_values).zip(lengths);
+        let names = column_names.iter().map(|name| readable(name));
+        let readable_value = |text: String| if is_escaped { readable(&text) } else { text };
+        let values = column_values.into_iter().map(|value| value.map(readable_value));
+        let columns = names.zip(values).zip(lengths);
         let column = |((name, value), omitted_bytes)| ParkedColumn { name, value, omitted_bytes };
-        ParkedRow { summary, columns: values.map(column).collect() }
+        ParkedRow { summary, columns: columns.map(column).collect() }
     };
-    let found = session.read(ERROR_CONTEXT, &sql, &[&slot, &&id_spellings[..]]).await?;
+    let found = session.read(ERROR_CONTEXT, &sql, &[&slot, &stored_ids]).await?;
     Ok(found.into_iter().map(to_parked_row).collect())
 }
 

@@ -55,6 +55,16 @@ impl TextEncoding {
         Cow::Owned(escaped)
     }
 
+    /// Returns the stored texts for which [`readable`] gives `text`.
+    pub(super) fn stored_forms(self, text: &str) -> Vec<String> {
+        let mut forms = vec![self.escape(text.as_bytes()).into_owned()];
+        let keeps_escapes = text.contains('\\') && readable(text) == text;
+        if keeps_escapes {
+            forms.extend(self.verbatim(text.as_bytes()).map(str::to_owned));
+        }
+        forms
+    }
+
     /// Replaces each character that the database cannot store with `?`. This loses information, so
     /// it is only for descriptions such as a failure's reason, and not for an event's values.
     pub(super) fn replace_unsupported(self, text: &str) -> String {
@@ -89,6 +99,15 @@ pub(super) fn unescape(text: &str) -> Vec<u8> {
     bytes
 }
 
+/// Returns a stored text as the application wrote it. If that is not UTF-8 or has a NUL, an
+/// operator could not type it, so it keeps its escapes.
+pub(super) fn readable(stored: &str) -> String {
+    match String::from_utf8(unescape(stored)) {
+        Ok(text) if !text.contains('\0') => text,
+        _ => stored.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -104,6 +123,29 @@ mod tests {
                 prop_assert_eq!(unescape(&escaped), &*bytes);
             }
         }
+
+        #[test]
+        fn the_readable_text_selects_the_stored_one(bytes: Vec<u8>, text: String) {
+            for encoding in [TextEncoding::Unicode, TextEncoding::Ascii] {
+                for original in [bytes.as_slice(), text.as_bytes()] {
+                    let stored = encoding.escape(original).into_owned();
+                    prop_assert!(encoding.stored_forms(&readable(&stored)).contains(&stored));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_text_that_cannot_be_typed_is_shown_with_escapes() {
+        assert_eq!(readable(r"CORP\\alice"), r"CORP\alice");
+        assert_eq!(readable(r"M\303\274ller"), "Müller");
+        assert_eq!(readable(r"a\\b\377"), r"a\\b\377");
+        assert_eq!(readable(r"a\000"), r"a\000");
+    }
+
+    #[test]
+    fn two_backslashes_do_not_select_a_text_with_one() {
+        assert_eq!(TextEncoding::Unicode.stored_forms(r"CORP\\alice"), [r"CORP\\\\alice"]);
     }
 
     #[test]

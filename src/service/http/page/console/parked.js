@@ -5,7 +5,7 @@ import { askToSkip } from "./cause-actions.js";
 import { find, make, patch } from "./dom.js";
 import { bytes, counted, dateAndTime, destinationLabel } from "./format.js";
 import { announce, announceError } from "./notice.js";
-import { button, factList, prose } from "./render.js";
+import { button, exactKey, factList, prose } from "./render.js";
 import { PAUSED_CODE } from "./summary.js";
 
 /** @import { Page, ParkedEvent, ParkedKey } from "./types.js" */
@@ -50,7 +50,8 @@ export function stuckKeysLine() {
   const keys = stuckKeys().map(({ key }) => key).filter((key) => key !== null);
   if (!keys.length) return null;
   const hasMore = keys.length > MAX_KEYS_IN_CARD || listed.next !== null || keyCursors.length > 0;
-  const link = make("a", { href: "#parked" }, keys.slice(0, MAX_KEYS_IN_CARD).join(", ") + (hasMore ? " and more" : ""));
+  const names = keys.slice(0, MAX_KEYS_IN_CARD).flatMap((key, index) => [index ? ", " : null, exactKey(key)]);
+  const link = make("a", { href: "#parked" }, ...names, hasMore ? " and more" : null);
   return make("p", { id: "stuck", class: "note" }, keys.length > 1 || hasMore ? "Stuck keys: " : "Stuck key: ", link);
 }
 
@@ -129,7 +130,7 @@ function keyRow({ key, queue, events, first }, openEvents) {
   };
   const summary = [counted(events, "event"), first.event_type, destinationLabel(first.destination), `since ${dateAndTime(first.committed_at)}`];
   const row = make("div", { class: "key", "data-key": `key ${queue}` },
-    button("open", key === null ? "No key" : `Key ${key}`, toggle, { "aria-expanded": String(isOpen) }), " ",
+    button("open", key === null ? "No key" : make("span", {}, "Key ", exactKey(key)), toggle, { "aria-expanded": String(isOpen) }), " ",
     make("span", { class: "note" }, summary.filter(Boolean).join(" · ")));
   if (isOpen && openKey && openEvents) {
     row.append(...openEvents.events.map(eventRow), pager("events", openKey.cursors, openEvents.next));
@@ -204,5 +205,6 @@ async function retry(event) {
 /** @param {ParkedEvent} event */
 function skip(event) {
   const filter = filterFor(event);
-  askToSkip(filter, { Type: event.event_type, Key: event.key, Table: filter.table, Destination: event.destination }, load);
+  const key = event.key === null ? null : exactKey(event.key);
+  askToSkip(filter, { Type: event.event_type, Key: key, Table: filter.table, Destination: event.destination }, load);
 }

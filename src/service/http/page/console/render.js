@@ -55,12 +55,22 @@ export function prose(text) {
  */
 export const sentence = (text) => prose(capitalized(text));
 
+/**
+ * Renders a key exactly, so that no two look alike. Each blank gets a mark, which is not copied with the text.
+ * @param {string} key
+ */
+export function exactKey(key) {
+  if (key === "") return make("i", {}, "(empty)");
+  const parts = key.split(/([\s\p{Cc}])/u).map((part, index) => (index % 2 ? make("span", { class: "blank" }, part) : part));
+  return make("span", { class: "exact" }, ...parts.filter((part) => part !== ""));
+}
+
 /** @param {Child[]} content */
 export const note = (...content) => make("p", { class: "note" }, ...content);
 
 /**
  * @param {string} key Identifies the button for `patch`.
- * @param {string} label
+ * @param {Child} label
  * @param {() => unknown} action
  * @param {Attributes} [attributes]
  */
@@ -91,7 +101,7 @@ export function panelHead(title, subtitle, ...controls) {
 
 /**
  * Lists the facts that have a value, under their names.
- * @param {Record<string, string | null> | [string, string | null][]} facts
+ * @param {Record<string, Child> | [string, Child][]} facts
  */
 export function factList(facts) {
   const list = make("dl", { class: "facts" });
