@@ -41,6 +41,7 @@ pub mod recover;
 pub mod resend;
 pub mod clean;
 pub mod parked;
+pub mod table_filter;
 pub mod pause;
 pub mod audit;
 pub mod trace;

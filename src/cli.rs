@@ -70,6 +70,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use self::config_args::ConfigArgs;
@@ -259,6 +260,12 @@ fn duration(text: &str) -> Result<Duration, String> {
     let expected = "expected a number with a unit, such as `90s` or `2m`";
     let duration = parse_duration(text).ok_or(expected)?;
     at_most(duration, MAX_DURATION)
+}
+
+/// Returns clap's parser for a `--table` that selects one of the relay's tables. It accepts the
+/// quotes of the configuration's spelling, and removes them.
+fn table_name() -> impl TypedValueParser<Value = String> {
+    StringValueParser::new().map(|text: String| crate::config::unquoted_table_name(&text))
 }
 
 /// Returns the address at which a client on the same host reaches a listener. A wildcard becomes

@@ -188,6 +188,7 @@ pub use source::{SizeLimits, SourceConfig};
 pub use stream_key::StreamKey;
 pub use table::{
     ColumnConfig, FormerColumns, MarkConfig, OnOperation, Operation, RetentionConfig, TableConfig,
+    unquoted_table_name,
 };
 pub use table_pattern::TablePattern;
 pub use target::TargetConfig;

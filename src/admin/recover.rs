@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::connection::{self, admin_settings};
 use super::due_slot::DueSlot;
+use super::table_filter::unknown_table_failure;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::preflight::slot_incompatibility;
@@ -319,8 +320,7 @@ impl RecoverOptions {
         if let Some(name) =
             self.tables.iter().find(|name| tables().all(|table| table.name.to_string() != **name))
         {
-            return Err(Failure::configuration(format!("the relay reads no table `{name}`"))
-                .fix("name a configured table as `schema.table`"));
+            return Err(unknown_table_failure(name));
         }
 
         for table in tables().filter(|it| self.all && self.selects(it)) {

@@ -69,7 +69,7 @@ pub(super) struct AuditArgs {
     #[arg(long, value_name = "ID", requires = "action", allow_hyphen_values = true)]
     id: Vec<String>,
     /// Resend or accept only the rows that are listed under this table (PostgreSQL)
-    #[arg(long, requires = "action")]
+    #[arg(long, requires = "action", value_parser = super::table_name())]
     table: Option<String>,
     /// Print the result as JSON
     #[arg(long, conflicts_with = "action")]

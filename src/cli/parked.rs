@@ -32,6 +32,7 @@ use super::endpoint::{has_invalid_url, warn_of_database_url};
 use super::screen::{Screen, StatusLine, print, print_note};
 use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::parked::{ParkedTable, truncate_page};
+use crate::admin::table_filter::require_known_table;
 use crate::config::Config;
 use crate::outbox::Place;
 use crate::primitives::advice::PARKED_LIST;
@@ -175,6 +176,7 @@ struct ParkedShowArgs {
     id: String,
     /// Only events of this table (`schema.table`) or logical message prefix.
     #[arg(long, value_name = "TABLE", allow_hyphen_values = true)]
+    #[arg(value_parser = super::table_name())]
     table: Option<String>,
     /// Print one line of JSON, without truncating values.
     #[arg(long)]
@@ -228,6 +230,17 @@ impl ParkedCommand {
             | Self::Erase(SkipArgs { dry_run, .. }) => *dry_run,
         }
     }
+
+    /// Returns the value of `--table`.
+    fn table(&self) -> Option<&str> {
+        match self {
+            Self::List(ListArgs { wanted, .. }) => wanted.table.as_deref(),
+            Self::Show(ParkedShowArgs { table, .. }) => table.as_deref(),
+            Self::Retry(RetryArgs { chosen, .. })
+            | Self::Skip(SkipArgs { chosen, .. })
+            | Self::Erase(SkipArgs { chosen, .. }) => chosen.wanted.table.as_deref(),
+        }
+    }
 }
 
 pub(super) fn run(arguments: ParkedArgs) -> Result<ExitCode, Failure> {
@@ -247,6 +260,10 @@ pub(super) fn run(arguments: ParkedArgs) -> Result<ExitCode, Failure> {
     }
     let relay_client = RelayClient::new(&config, urls);
     let outcome = runtime()?.block_on(async {
+        if let Some(name) = subcommand.table() {
+            let refresh = store_held_events(relay_client.clone());
+            Box::pin(require_known_table(&config, name, refresh)).await?;
+        }
         match subcommand {
             ParkedCommand::List(arguments) => list(&config, relay_client, arguments).await,
             ParkedCommand::Show(arguments) => show(&config, relay_client, arguments).await,
@@ -387,18 +404,17 @@ async fn open_table(
     config: &Config,
     relay_client: Result<RelayClient, Failure>,
 ) -> Result<ParkedTable, Failure> {
-    let refresh = async {
-        let refreshed = match relay_client {
-            Ok(relay_client) => relay_client.send_request(&ParkedRequest::Refresh).await,
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = refreshed {
-            print_note(&format!(
-                "events held only in the relay's memory may be missing: {failure}"
-            ));
-        }
+    ParkedTable::open(config, store_held_events(relay_client)).await
+}
+
+async fn store_held_events(relay_client: Result<RelayClient, Failure>) {
+    let refreshed = match relay_client {
+        Ok(relay_client) => relay_client.send_request(&ParkedRequest::Refresh).await,
+        Err(failure) => Err(failure),
     };
-    ParkedTable::open(config, refresh).await
+    if let Err(failure) = refreshed {
+        print_note(&format!("events held only in the relay's memory may be missing: {failure}"));
+    }
 }
 
 /// Reads all unresolved events that match the filter, and groups them by ordering key.

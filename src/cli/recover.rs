@@ -51,6 +51,7 @@ pub(super) struct RecoverArgs {
     condition: Option<String>,
     /// Apply `--all` or `--from` only to this table, as `schema.table`; can be repeated
     #[arg(long = "table", value_name = "TABLE", requires = "start", conflicts_with = "skip")]
+    #[arg(value_parser = super::table_name())]
     tables: Vec<String>,
     /// Treat all existing rows as sent, and discard the slot's backlog
     #[arg(long)]

@@ -102,7 +102,7 @@ pub(super) struct ResendArgs {
     all: bool,
     /// Limit the selection to this table (PostgreSQL), because IDs and keys can repeat across
     /// tables
-    #[arg(long, requires = "wanted")]
+    #[arg(long, requires = "wanted", value_parser = super::table_name())]
     table: Option<String>,
     // The exact rows to resend, which only `audit --resend` sets.
     #[arg(skip)]
@@ -193,7 +193,7 @@ impl ResendArgs {
                 if self.dismiss
                     && let Some(reason) = &self.reason
                 {
-                    self.dismiss_incomplete_keys(&jobs, reason).await
+                    self.dismiss_incomplete_keys(&jobs, config, reason).await
                 } else if self.incomplete {
                     let has_all_shards = postgres_config.selected_shards().len()
                         == postgres_config.all_shards().len();

@@ -39,6 +39,24 @@ impl SourceConfig {
         }
     }
 
+    /// Whether the configuration has the table, schedule table or logical message prefix `name`.
+    /// The name is unquoted, and may omit its schema.
+    pub fn has_table(&self, name: &str) -> bool {
+        let is_named =
+            |schema: &str, table: &str| name == table || name == format!("{schema}.{table}");
+        match self {
+            Self::Postgres(source) => {
+                let mut schedules = source.table_configs().filter_map(|it| it.schedule.as_ref());
+                source.tables.iter().any(|it| is_named(&it.schema, &it.table))
+                    || source.patterns.iter().any(|pattern| pattern.covers(name))
+                    || source.messages.iter().any(|messages| messages.prefix() == name)
+                    || schedules.any(|schedule| is_named("pgoutbox", &schedule.table))
+            }
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(source) => is_named(&source.keyspace, &source.table),
+        }
+    }
+
     pub fn limits(&self) -> SizeLimits {
         match self {
             Self::Postgres(it) => it.limits,

@@ -361,6 +361,14 @@ fn parse_qualified_name(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), C
     }
 }
 
+/// Removes the quotes from a table's name that is spelled as in the configuration, such as
+/// `public."Outbox"`. Any other text is returned unchanged.
+pub fn unquoted_table_name(text: &str) -> String {
+    let Ok(names) = parse_names(text) else { return text.to_owned() };
+    let names: Vec<String> = names.into_iter().map(|(name, _)| name).collect();
+    names.join(".")
+}
+
 /// Splits `text` at the dots outside of double quotes. Returns each name, and whether it contains a
 /// wildcard.
 fn parse_names(text: &str) -> Result<Vec<(String, bool)>, String> {
@@ -414,6 +422,15 @@ mod tests {
         assert_eq!(names("public.outbox"), ["public", "outbox"]);
         assert_eq!(names(r#""Sales Ops"."OutBox""#), ["Sales Ops", "OutBox"]);
         assert_eq!(names(r#"a."b.""c""#), ["a", r#"b."c"#]);
+    }
+
+    #[test]
+    fn both_spellings_of_a_table_give_the_same_name() {
+        for spelling in [r#"public."Outbox""#, r#""public"."Outbox""#, "public.Outbox"] {
+            assert_eq!(unquoted_table_name(spelling), "public.Outbox");
+        }
+        assert_eq!(unquoted_table_name(r#""Outbox""#), "Outbox");
+        assert_eq!(unquoted_table_name(r#"public.a"b"#), r#"public.a"b"#);
     }
 
     #[test]

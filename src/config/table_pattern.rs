@@ -42,6 +42,22 @@ impl TablePattern {
         self.schema.is_match(schema) && self.table.is_match(table)
     }
 
+    /// Whether `name`, which may omit its schema, can be a matching table. The pattern's own text
+    /// names no table.
+    pub(super) fn covers(&self, name: &str) -> bool {
+        if name == self.name() || (name == self.settings.table && name.contains('*')) {
+            return false;
+        }
+        if !name.contains('.') {
+            return self.table.is_match(name);
+        }
+        // Either part can contain dots.
+        name.match_indices('.').any(|(dot, _)| {
+            let parts = name.get(..dot).zip(name.get(dot + 1..));
+            parts.is_some_and(|(schema, table)| self.matches(schema, table))
+        })
+    }
+
     /// Returns the regular expressions for the schema name and the table name. PostgreSQL can
     /// evaluate them too.
     pub fn expressions(&self) -> (&str, &str) {

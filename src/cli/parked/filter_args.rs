@@ -17,7 +17,8 @@ pub(super) struct FilterArgs {
     id: Vec<String>,
     /// Only events of this table (`schema.table`) or logical message prefix.
     #[arg(long, value_name = "TABLE", allow_hyphen_values = true)]
-    table: Option<String>,
+    #[arg(value_parser = crate::cli::table_name())]
+    pub(super) table: Option<String>,
     /// Only events with this aggregate ID, or this ordering key as shown by `list`.
     #[arg(long, allow_hyphen_values = true)]
     key: Option<String>,
@@ -47,7 +48,7 @@ impl FilterArgs {
     .multiple(true))]
 pub(super) struct RequiredFilterArgs {
     #[command(flatten)]
-    wanted: FilterArgs,
+    pub(super) wanted: FilterArgs,
     /// Select all parked events.
     #[arg(long, conflicts_with_all = ["id", "table", "key", "to", "cause"])]
     all: bool,

@@ -6,6 +6,7 @@
 
 use super::ResendArgs;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore as _};
+use crate::admin::table_filter::unknown_table_failure;
 use crate::cli::output_failure;
 use crate::cli::screen::{print_line, print_note};
 use crate::config::Config;
@@ -27,6 +28,7 @@ impl ResendArgs {
     ) -> Result<(), Failure> {
         let entries = self.selected_entries(jobs).await?;
         if entries.is_empty() {
+            self.require_configured_table(config)?;
             print_note("no incomplete keys are listed");
             return Ok(());
         }
@@ -87,6 +89,7 @@ impl ResendArgs {
     pub(super) async fn dismiss_incomplete_keys(
         &self,
         jobs: &ResendJobs,
+        config: &Config,
         reason: &str,
     ) -> Result<(), Failure> {
         // A failed repair suggests `--dismiss --reason WHY`. Reject that placeholder, in case the
@@ -98,6 +101,7 @@ impl ResendArgs {
 
         let entries = self.selected_entries(jobs).await?;
         if entries.is_empty() {
+            self.require_configured_table(config)?;
             print_note("no incomplete keys match");
             return Ok(());
         }
@@ -106,21 +110,27 @@ impl ResendArgs {
         print_line(&format!("reason      {reason}")).map_err(output_failure)
     }
 
+    /// Fails if `--table` names a table that is not configured. It is called only if no entry is
+    /// selected, because the entries of a removed table must stay reachable.
+    fn require_configured_table(&self, config: &Config) -> Result<(), Failure> {
+        match &self.table {
+            Some(name) if !config.source.has_table(name) => Err(unknown_table_failure(name)),
+            _ => Ok(()),
+        }
+    }
+
     /// Reads the entries that `--table` and `--key` select.
     async fn selected_entries(&self, jobs: &ResendJobs) -> Result<Vec<IncompleteEntry>, Failure> {
         let mut entries = jobs.incomplete().await?;
-        entries.retain(|entry| {
+        if let Some(name) = &self.table {
             // `--table` may omit the schema.
-            let matches_table = self
-                .table
-                .as_ref()
-                .is_none_or(|name| *name == entry.table.table || *name == entry.table.to_string());
+            entries.retain(|entry| *name == entry.table.table || *name == entry.table.to_string());
+        }
+        entries.retain(|entry| {
             // `--key` is the whole ordering key, or only its last part, which by default is the
             // aggregate ID.
             let last_part = entry.key.as_ref().and_then(|key| key.parts.last()?.clone());
-            let matches_key =
-                self.key.is_none() || self.key == entry.key_name() || self.key == last_part;
-            matches_table && matches_key
+            self.key.is_none() || self.key == entry.key_name() || self.key == last_part
         });
         Ok(entries)
     }

@@ -4,7 +4,9 @@
 //! |---|---|
 //! | `reload` | A reload keeps the stream, and reports the instances with another configuration |
 //! | `status` | What a standby says about the whole relay, in `status` and in the console |
+//! | `figures` | The console of a standby shows the figures of the active instance, and no false zero |
 //! | `requests` | Retries and skips that a standby forwards to the active instance |
+//! | `exact_names` | Keys and tables are shown and accepted as they are, in commands and in the console |
 //! | `crashes` | Forwarded requests during which an instance dies |
 //! | `rollout` | Which instances are ready for a rollout, and which one gets the stream |
 //! | `making_way` | Delivery moves to the instance that can reach a sink |
@@ -50,7 +52,9 @@ macro_rules! in_both_modes {
 
 mod reload;
 mod status;
+mod figures;
 mod requests;
+mod exact_names;
 #[cfg(feature = "sabotage")]
 mod crashes;
 mod rollout;
