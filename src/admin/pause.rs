@@ -5,6 +5,7 @@
 
 mod confirmation;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use self::confirmation::{Confirmation, SinkState, until_confirmed};
@@ -18,13 +19,17 @@ use crate::postgres::store::shards::members::Members;
 use crate::postgres::store::{format, no_relay_failure};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::{Pause, Pauses};
+use crate::relay::pause::{EndedPause, Pause, Pauses};
 
 const APPLICATION_NAME: &str = "pgoutbox pause";
 const MAX_PAUSE_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The limit on the length of a reason and of an operator's name, because every status repeats
 /// them.
 const MAX_TEXT_CHARS: usize = 1000;
+
+/// The start of each pause that an operator saw, by the sink's name. A sink without an entry was
+/// not paused.
+pub type SeenPauses = BTreeMap<String, Timestamp>;
 
 #[derive(Clone, Debug)]
 pub struct PauseRequest {
@@ -35,6 +40,18 @@ pub struct PauseRequest {
     pub operator: String,
     /// How long the pause lasts, or `None` if only `resume` ends it.
     pub duration: Option<Duration>,
+    /// If set, the request is refused unless the selected sinks still have exactly these pauses.
+    pub seen_pauses: Option<SeenPauses>,
+}
+
+#[derive(Clone, Debug)]
+pub struct ResumeRequest {
+    /// The sink to resume, or `None` for every sink.
+    pub sink: Option<String>,
+    /// The name of the operator who ends the pause.
+    pub operator: String,
+    /// See [`PauseRequest::seen_pauses`].
+    pub seen_pauses: Option<SeenPauses>,
 }
 
 /// The change that [`pause`] or [`resume`] has stored.
@@ -57,6 +74,17 @@ pub async fn pause(config: &Config, request: &PauseRequest) -> Result<PauseChang
 
     let session = Box::pin(connect(&postgres, &set)).await?;
     let mut stored = StoredPauses::lock(&session, &set).await?;
+    if let Some(seen) = &request.seen_pauses {
+        refuse_if_changed(&stored.pauses, seen, &sinks, &config.sinks)?;
+    }
+
+    let mut warnings = pause_warnings(&postgres, &sinks);
+    for replaced in stored.pauses.paused_sinks(&config.sinks) {
+        if sinks.contains(&replaced.sink) && replaced.operator != request.operator {
+            warnings.push(format!("this replaces another pause: {}", replaced.describe()));
+        }
+    }
+
     let since = stored.now;
     let micros = request.duration.and_then(|duration| i64::try_from(duration.as_micros()).ok());
     let until = micros.map(|micros| since.plus_micros(micros));
@@ -74,25 +102,34 @@ pub async fn pause(config: &Config, request: &PauseRequest) -> Result<PauseChang
     }
 
     let revision = stored.commit(&session, &set).await?;
-    let warnings = pause_warnings(&postgres, &sinks);
     Ok(PauseChange { revision, sinks, until, warnings })
 }
 
-/// Removes the pause of `sink`, or every pause if that is `None`, without waiting for the relays.
-pub async fn resume(config: &Config, sink: Option<&str>) -> Result<PauseChange, Failure> {
+/// Removes the selected pauses, without waiting for the relays.
+pub async fn resume(config: &Config, request: &ResumeRequest) -> Result<PauseChange, Failure> {
     let (postgres, set) = require_stored_state(config)?;
+    validate_text(&request.operator)?;
+    let selected = selected_sinks(config, request.sink.as_deref());
+
     let session = Box::pin(connect(&postgres, &set)).await?;
     let mut stored = StoredPauses::lock(&session, &set).await?;
+    if let Some(seen) = &request.seen_pauses {
+        refuse_if_changed(&stored.pauses, seen, &selected, &config.sinks)?;
+    }
 
     let mut sinks = Vec::new();
-    for name in selected_sinks(config, sink) {
+    for name in selected {
+        if let Some(since) = stored.pauses.find(&name, &config.sinks).map(|pause| pause.since) {
+            let operator = Some(request.operator.clone());
+            stored.pauses.record_end(EndedPause { sink: name.clone(), since, operator });
+        }
         if remove_pause(&mut stored.pauses, &name, &config.sinks) {
             sinks.push(name);
         } else if !config.sinks.iter().any(|(configured, _)| *configured == name) {
             return Err(unknown_sink(config, &name));
         }
     }
-    if sink.is_none() {
+    if request.sink.is_none() {
         // The remaining pauses belong to sinks that the configuration no longer has.
         sinks.extend(stored.pauses.pauses.drain(..).map(|pause| pause.sink));
     }
@@ -103,6 +140,32 @@ pub async fn resume(config: &Config, sink: Option<&str>) -> Result<PauseChange, 
         stored.commit(&session, &set).await?
     };
     Ok(PauseChange { revision, sinks, until: None, warnings: Vec::new() })
+}
+
+/// Fails if the pause of any `selected` sink has begun, ended or been replaced since the operator
+/// saw it. `sinks` are the configured ones.
+fn refuse_if_changed(
+    pauses: &Pauses,
+    seen: &SeenPauses,
+    selected: &[String],
+    sinks: &[(String, SinkConfig)],
+) -> Result<(), Failure> {
+    let paused = pauses.paused_sinks(sinks);
+    for name in selected {
+        let current = paused.iter().find(|pause| pause.sink == *name);
+        let state = match (current, seen.get(name)) {
+            (Some(current), seen_since) if seen_since != Some(&current.since) => current.describe(),
+            (None, Some(&since)) => pauses
+                .describe_end(name, since)
+                .unwrap_or_else(|| format!("sink `{name}` is not paused")),
+            _ => continue,
+        };
+        return Err(Failure::definite(format!(
+            "nothing was done, because the sink has changed since you saw it: {state}"
+        ))
+        .fix("look at its current state, and decide again"));
+    }
+    Ok(())
 }
 
 /// Returns the PostgreSQL configuration and the name under which its pauses are stored, which is
@@ -126,8 +189,12 @@ fn validate(request: &PauseRequest) -> Result<(), Failure> {
         )
         .fix("omit the duration to pause until you resume"));
     }
-    let mut texts = request.reason.iter().chain([&request.operator]);
-    if texts.any(|text| text.chars().count() > MAX_TEXT_CHARS) {
+    validate_text(request.reason.as_deref().unwrap_or_default())?;
+    validate_text(&request.operator)
+}
+
+fn validate_text(text: &str) -> Result<(), Failure> {
+    if text.chars().count() > MAX_TEXT_CHARS {
         return Err(Failure::configuration(format!(
             "the reason and the operator's name may each have at most {MAX_TEXT_CHARS} characters"
         )));
@@ -211,10 +278,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_request_is_refused_unless_its_sink_has_the_pause_that_was_seen() {
+        let sinks = ["billing", "audit"].map(|name| (name.to_owned(), SinkConfig::Stdout));
+        let [earlier, since, until] = [1, 2, 3].map(Timestamp::from_micros);
+        let identity = Pause::of_sink("billing", &sinks).unwrap();
+        let pause = Pause { operator: "ann".to_owned(), since, until: Some(until), ..identity };
+        let mut pauses = Pauses { pauses: vec![pause], ..Pauses::default() };
+        let refusal = |pauses: &Pauses, sink: &str, seen_since: Option<Timestamp>| {
+            let seen = SeenPauses::from_iter(seen_since.map(|since| (sink.to_owned(), since)));
+            let outcome = refuse_if_changed(pauses, &seen, &[sink.to_owned()], &sinks);
+            outcome.err().map(|failure| failure.to_string())
+        };
+
+        assert_eq!(refusal(&pauses, "billing", Some(since)), None);
+        assert_eq!(refusal(&pauses, "audit", None), None);
+        assert!(refusal(&pauses, "billing", None).unwrap().contains("paused by ann"));
+        assert!(refusal(&pauses, "billing", Some(earlier)).unwrap().contains("paused by ann"));
+
+        pauses.remove_expired(until);
+        assert_eq!(refusal(&pauses, "billing", None), None);
+        assert!(refusal(&pauses, "billing", Some(since)).unwrap().contains("timer"));
+    }
+
+    #[test]
     fn the_successors_of_a_renamed_sink_are_resumed_separately() {
         let sink = |name: &str| (name.to_owned(), SinkConfig::Stdout);
         let pause = Pause::of_sink("billing", &[sink("billing")]).unwrap();
-        let mut pauses = Pauses { revision: 1, pauses: vec![pause] };
+        let mut pauses = Pauses { pauses: vec![pause], ..Pauses::default() };
         // Both sinks have the address of `billing`, which is gone, so its pause covers both.
         let sinks = [sink("invoices"), sink("refunds")];
 

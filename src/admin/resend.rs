@@ -216,7 +216,7 @@ impl ResendStore for ResendJobs {
         jobs.retain(|job| job.is_open() || Some(job.asked_at) == latest);
         let ResendJob { events, is_canceled, progress, .. } =
             jobs.into_iter().reduce(ResendJob::merge).ok_or_else(no_resend_failure)?;
-        Ok(ResendStatus { events, is_canceled, progress })
+        Ok(ResendStatus { requested_at: latest.unwrap_or_default(), events, is_canceled, progress })
     }
 
     async fn incomplete(&self) -> Result<Vec<IncompleteEntry>, Failure> {

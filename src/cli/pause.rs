@@ -15,7 +15,8 @@ use super::screen::{print, print_line};
 use super::token::configured_status;
 use super::{ConfigArgs, duration, output_failure, runtime};
 use crate::admin::pause::{
-    Confirmation, PauseChange, PauseRequest, SinkState, pause, resume, until_confirmed,
+    Confirmation, PauseChange, PauseRequest, ResumeRequest, SinkState, pause, resume,
+    until_confirmed,
 };
 use crate::config::Config;
 use crate::primitives::failure::Failure;
@@ -81,8 +82,13 @@ pub(super) fn run_pause(arguments: PauseArgs) -> Result<ExitCode, Failure> {
     let PauseArgs { common, length, reason } = arguments;
     common.config.reject_shard_option("pause")?;
     let config = common.config.load()?;
-    let request =
-        PauseRequest { sink: common.sink, reason, operator: current_user_name(), duration: length };
+    let request = PauseRequest {
+        sink: common.sink,
+        reason,
+        operator: current_user_name(),
+        duration: length,
+        seen_pauses: None,
+    };
 
     let runtime = runtime()?;
     let mut change = runtime.block_on(pause(&config, &request))?;
@@ -116,11 +122,13 @@ pub(super) fn run_pause(arguments: PauseArgs) -> Result<ExitCode, Failure> {
 pub(super) fn run_resume(ResumeArgs { common }: ResumeArgs) -> Result<ExitCode, Failure> {
     common.config.reject_shard_option("resume")?;
     let config = common.config.load()?;
+    let request =
+        ResumeRequest { sink: common.sink, operator: current_user_name(), seen_pauses: None };
 
     let runtime = runtime()?;
-    let change = runtime.block_on(resume(&config, common.sink.as_deref()))?;
+    let change = runtime.block_on(resume(&config, &request))?;
     let line = if change.sinks.is_empty() {
-        format!("{} is not paused\n", common.sink.as_ref().unwrap_or(&config.name))
+        format!("{} is not paused\n", request.sink.as_ref().unwrap_or(&config.name))
     } else {
         let outcome =
             runtime.block_on(confirm(&config, &change, SinkState::Resumed, common.timeout))?;

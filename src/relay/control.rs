@@ -20,10 +20,12 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::parked::ParkedFilter;
+use super::status::journal::{Journal, Tone};
 use crate::outbox::Place;
 use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::counted;
 
 /// Limits the time from sending a request to its answer. It is shorter than the time after which
 /// the HTTP endpoint closes a connection, so that the operator still receives the timeout as an
@@ -135,13 +137,36 @@ impl ParkedRequest {
                 .fix("name the skipped events in `ids` of a retry, or remove `skipped`"));
         }
         match self {
-            // The skip commands that the relay suggests have `WHY` as a placeholder for the reason.
-            // Reject one that was copied without filling it in.
-            Self::Skip { reason, .. } if matches!(reason.trim(), "" | "WHY") => {
+            Self::Skip { reason, .. } if reason.trim().is_empty() => {
                 Err(Failure::configuration("a reason is required to skip events")
                     .fix("give a reason, such as `--reason 'test order'`"))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Adds a retry or a skip to the activity log, unless it has affected no event. A retry names
+    /// no operator, so its entry has the address of the `client`.
+    pub fn log_outcome(&self, answer: ParkedAnswer, client: Option<&str>, journal: &Journal) {
+        let ParkedAnswer { events, in_doubt, .. } = answer;
+        if events == 0 {
+            return;
+        }
+        match self {
+            Self::Retry(_) => {
+                let by = client.unwrap_or("an operator");
+                let text = format!("{by} retried {}", counted(events, "parked event"));
+                journal.log_activity(Tone::Plain, text);
+            }
+            Self::Skip { reason, by, erase, .. } => {
+                let verb = if *erase { "erased" } else { "skipped" };
+                let mut text = format!("{by} {verb} {}: {reason}", counted(events, "event"));
+                if in_doubt > 0 {
+                    text += &format!(" ({in_doubt} may already have reached the broker)");
+                }
+                journal.log_activity(Tone::Warning, text);
+            }
+            Self::Refresh | Self::Resend | Self::Locate(_) => {}
         }
     }
 }
@@ -150,12 +175,16 @@ impl ParkedRequest {
 #[derive(Debug)]
 pub struct PendingRequest {
     pub request: ParkedRequest,
+    /// The address from which the request came, if it is known.
+    pub client: Option<String>,
     pub answer: oneshot::Sender<Result<ParkedAnswer, Failure>>,
 }
 
 /// Sends requests to one relay. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct RequestSender {
+    /// The [`PendingRequest::client`] of this sender's requests.
+    client: Option<String>,
     requests: mpsc::Sender<QueuedRequest>,
     retry_queries: mpsc::Sender<RetryQuery>,
     retry_query_signal: Arc<Notify>,
@@ -195,6 +224,7 @@ impl RequestSender {
         let signal = Arc::new(Notify::new());
         (
             Self {
+                client: None,
                 requests: sender,
                 retry_queries: query_sender,
                 retry_query_signal: Arc::clone(&signal),
@@ -205,6 +235,12 @@ impl RequestSender {
                 retry_query_signal: signal,
             },
         )
+    }
+
+    /// Returns a sender whose requests are attributed to the address `client`.
+    #[must_use]
+    pub fn for_client(&self, client: Option<String>) -> Self {
+        Self { client, ..self.clone() }
     }
 
     /// Asks when the events at `places` are retried. The result is empty if the relay does not
@@ -241,8 +277,8 @@ impl RequestSender {
         request.validate()?;
         let (answer, answer_receiver) = oneshot::channel();
         let (accepted, mut accepted_receiver) = oneshot::channel();
-        let queued =
-            QueuedRequest { pending: PendingRequest { request, answer }, accepted, deadline };
+        let pending = PendingRequest { request, client: self.client.clone(), answer };
+        let queued = QueuedRequest { pending, accepted, deadline };
 
         let acceptance = timeout_at(deadline, async {
             self.requests.send(queued).await.ok()?;
@@ -341,6 +377,18 @@ mod tests {
         };
         assert!(is_accepted(false));
         assert!(!is_accepted(true));
+    }
+
+    #[test]
+    fn the_activity_log_names_who_has_changed_events() {
+        let journal = Journal::default();
+        let client = Some("10.0.0.7");
+        ParkedRequest::Retry(everything()).log_outcome(ANSWER, client, &journal);
+        ParkedRequest::Refresh.log_outcome(ANSWER, client, &journal);
+        skip(everything(), "not needed").log_outcome(ANSWER, client, &journal);
+        skip(everything(), "too late").log_outcome(ParkedAnswer::default(), client, &journal);
+        let texts = Vec::from_iter(journal.activity_after(0).into_iter().map(|it| it.text));
+        assert_eq!(texts, ["10.0.0.7 retried 2 parked events", "ann skipped 2 events: not needed"]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ mod ticker;
 use std::iter;
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use self::handover::{REOPEN_PATIENCE, recall_and_wait, recall_if_slow};
 use self::ticker::Ticker;
 use super::backend::{SettledProgress, Stream};
-use super::control::{ParkedAnswer, RequestReceiver};
+use super::control::{PendingRequest, RequestReceiver};
 use super::core::{Core, Effects, Input, Now, Pipeline, SessionEnd};
 use super::instances::{InstanceChannel, MadeWay};
 use super::pause::{PauseChannel, Pauses};
@@ -98,9 +98,8 @@ pub(super) struct Driver<'a, S> {
     /// The task that runs resends. It is `None` if the backend has none, and once the session
     /// drains.
     resender: Option<Resender>,
-    /// The channel on which to send the core's answer to the operator's request in progress, if
-    /// there is one.
-    requester: Option<oneshot::Sender<Result<ParkedAnswer, Failure>>>,
+    /// The operator's request that the core is serving, if there is one.
+    pending_request: Option<Box<PendingRequest>>,
     /// Whether the last published status shows nothing that waits or could expire.
     is_status_quiet: bool,
 }
@@ -129,7 +128,7 @@ impl<'a, S: Source> Driver<'a, S> {
             batches,
             store,
             resender,
-            requester: None,
+            pending_request: None,
             is_status_quiet: false,
         }
     }
@@ -187,8 +186,9 @@ impl<'a, S: Source> Driver<'a, S> {
                     self.step(Input::Disconnect(failure));
                 }
                 Some(pending) = self.channels.requests.recv(), if self.core.accepts_request() => {
-                    self.requester = Some(pending.answer);
-                    self.step(Input::Request(pending.request));
+                    let request = pending.request.clone();
+                    self.pending_request = Some(Box::new(pending));
+                    self.step(Input::Request(request));
                 }
                 () = ticker.tick() => {
                     self.tick().await;
@@ -307,10 +307,14 @@ impl<'a, S: Source> Driver<'a, S> {
         }
 
         if let Some(reply) = effects.reply.take()
-            && let Some(requester) = self.requester.take()
+            && let Some(pending) = self.pending_request.take()
         {
+            if let Ok(answer) = &reply {
+                let journal = self.channels.publisher.journal();
+                pending.request.log_outcome(*answer, pending.client.as_deref(), journal);
+            }
             // The request may have timed out.
-            drop(requester.send(reply));
+            drop(pending.answer.send(reply));
         }
 
         // The core sets this if an operator may have submitted a resend, which the resender must

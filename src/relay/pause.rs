@@ -70,6 +70,21 @@ pub struct Pauses {
     /// applied its change.
     pub revision: u64,
     pub pauses: Vec<Pause>,
+    /// The latest pause of each sink that has ended, for the activity log. Version 0.9.0 ignores
+    /// this list, and drops it when it stores a change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ended: Vec<EndedPause>,
+}
+
+/// Records who has ended a pause.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct EndedPause {
+    pub sink: String,
+    /// When the pause began.
+    pub since: Timestamp,
+    /// Who resumed the sink, or `None` if the pause has expired.
+    pub operator: Option<String>,
 }
 
 impl Pauses {
@@ -80,7 +95,31 @@ impl Pauses {
 
     /// Removes the pauses that have expired at `now`, which must come from the database's clock.
     pub fn remove_expired(&mut self, now: Timestamp) {
-        self.pauses.retain(|pause| pause.until.is_none_or(|until| now < until));
+        for pause in std::mem::take(&mut self.pauses) {
+            if pause.until.is_none_or(|until| now < until) {
+                self.pauses.push(pause);
+            } else {
+                self.record_end(EndedPause {
+                    sink: pause.sink,
+                    since: pause.since,
+                    operator: None,
+                });
+            }
+        }
+    }
+
+    pub fn record_end(&mut self, end: EndedPause) {
+        self.ended.retain(|earlier| earlier.sink != end.sink);
+        self.ended.push(end);
+    }
+
+    /// Says who or what has ended the pause of `sink` that began at `since`, if that is recorded.
+    pub fn describe_end(&self, sink: &str, since: Timestamp) -> Option<String> {
+        let end = self.ended.iter().find(|end| end.sink == sink && end.since == since)?;
+        Some(match &end.operator {
+            Some(operator) => format!("sink `{sink}` has resumed at the request of {operator}"),
+            None => format!("sink `{sink}` has resumed, because its pause's timer has run out"),
+        })
     }
 
     /// Lists those of `sinks` that are paused, under their current names. The caller fills in
@@ -210,7 +249,7 @@ mod tests {
     #[test]
     fn a_pause_follows_a_renamed_sink_and_spares_others_at_its_address() {
         let pause = Pause::of_sink("billing", &sinks(&["billing", "audit"])).unwrap();
-        let pauses = Pauses { revision: 1, pauses: vec![pause] };
+        let pauses = Pauses { pauses: vec![pause], ..Pauses::default() };
         let paused = |names: &[&str]| {
             Vec::from_iter(pauses.paused_sinks(&sinks(names)).into_iter().map(|it| it.sink))
         };

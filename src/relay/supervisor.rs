@@ -155,6 +155,7 @@ impl<B: Backend> Relay<B> {
         let sinks = Vec::from_iter(self.config.sinks.iter().map(|(name, _)| name.as_str()));
         let group = self.config.source.group().map(str::to_owned);
         self.lasting.publisher.begin(self.backend.cursor_name(), group, &sinks, started_at);
+        self.lasting.publisher.follow_pauses(self.pause_channel.clone());
     }
 
     pub fn status(&self) -> watch::Receiver<RelayStatus> {

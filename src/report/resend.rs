@@ -14,6 +14,8 @@ pub const MAX_LISTED_REASONS: usize = 10;
 /// The latest resend, summed over all shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResendStatus {
+    /// When the resend was requested, which identifies it.
+    pub requested_at: Timestamp,
     /// The total number of events to resend, as counted when the resend was requested.
     pub events: u64,
     pub is_canceled: bool,

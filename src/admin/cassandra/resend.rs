@@ -284,7 +284,12 @@ impl ResendStore for GroupResends {
             ended_at: state.ended_at,
         });
         let progress = progress_per_shard.reduce(ResendProgress::merge).unwrap_or_default();
-        Ok(ResendStatus { events: request.events, is_canceled: request.is_canceled, progress })
+        Ok(ResendStatus {
+            requested_at: request.asked_at,
+            events: request.events,
+            is_canceled: request.is_canceled,
+            progress,
+        })
     }
 
     /// Cancels the resend in every shard. The relays still send the followers of the keys that they

@@ -5,24 +5,42 @@
 //! records changes of state in the log and in the [journal](super::journal). Gauges are computed
 //! from the status only when they are read.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::info;
 
 use super::journal::{Journal, Tone};
 use super::state::{LastError, RelayStatus, SinkStatus, State};
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::{PAUSED_CODE, PausedSink};
+use crate::relay::ownership::Ownership;
+use crate::relay::pause::{PAUSED_CODE, PauseChannel, PausedSink};
 
 /// The only writer of a relay's status.
 #[derive(Clone, Debug)]
 pub struct Publisher {
     status: watch::Sender<RelayStatus>,
     journal: Journal,
+    /// The current relay's pauses, which say who has ended one.
+    pause_channel: Arc<Mutex<PauseChannel>>,
+    /// The holder for which this instance has last stood by, until it takes over.
+    last_holder: Arc<Mutex<Option<String>>>,
 }
 
 impl Publisher {
     pub fn new(journal: Journal) -> Self {
-        Self { status: watch::Sender::new(RelayStatus::default()), journal }
+        Self {
+            status: watch::Sender::new(RelayStatus::default()),
+            journal,
+            pause_channel: Arc::default(),
+            last_holder: Arc::default(),
+        }
+    }
+
+    /// Looks up the ends of pauses in `channel` from now on.
+    pub fn follow_pauses(&self, channel: PauseChannel) {
+        *self.pause_channel.lock() = channel;
     }
 
     /// Begins, at `now`, the status of a configuration with these `sinks`. `slot` names
@@ -78,6 +96,7 @@ impl Publisher {
             let old_sinks = status.sinks.clone();
             let old_pauses = status.paused.clone();
             change(status);
+            self.log_takeover(&status.ownership);
             self.log_pause_changes(&old_pauses, &status.paused);
             self.log_connection_changes(&old_sinks, &status.sinks);
             record_sink_error(&old_sinks, status);
@@ -115,14 +134,39 @@ impl Publisher {
         });
     }
 
-    /// Adds a journal entry for each pause that has begun or ended.
-    fn log_pause_changes(&self, before: &[PausedSink], now: &[PausedSink]) {
-        let has_sink = |pauses: &[PausedSink], sink: &str| pauses.iter().any(|it| it.sink == sink);
-        for pause in now.iter().filter(|pause| !has_sink(before, &pause.sink)) {
-            self.journal.log_activity(Tone::Warning, pause.describe());
+    /// Adds a journal entry when this instance gets the stream after it has stood by.
+    fn log_takeover(&self, ownership: &Ownership) {
+        let mut last_holder = self.last_holder.lock();
+        if let Ownership::Standby { holder } = ownership {
+            *last_holder = Some(holder.clone());
+        } else if ownership.is_owner()
+            && let Some(holder) = last_holder.take()
+        {
+            let text = format!("this instance has taken over from {holder}");
+            self.journal.log_activity(Tone::Warning, text);
         }
-        for pause in before.iter().filter(|pause| !has_sink(now, &pause.sink)) {
-            self.journal.log_activity(Tone::Good, format!("sink `{}` has resumed", pause.sink));
+    }
+
+    /// Adds a journal entry for each pause that has ended, been replaced or begun.
+    fn log_pause_changes(&self, before: &[PausedSink], now: &[PausedSink]) {
+        let is_among = |pause: &PausedSink, pauses: &[PausedSink]| {
+            pauses.iter().any(|it| it.sink == pause.sink && it.since == pause.since)
+        };
+        for pause in before.iter().filter(|pause| !is_among(pause, now)) {
+            let PausedSink { sink, operator, since, .. } = pause;
+            let end = self.pause_channel.lock().current().describe_end(sink, *since);
+            let successor = now.iter().find(|it| it.sink == *sink);
+            let (tone, text) = match (end, successor) {
+                (Some(end), _) => (Tone::Good, end),
+                (None, Some(PausedSink { operator: by, .. })) => {
+                    (Tone::Warning, format!("{by} replaced {operator}'s pause of sink `{sink}`"))
+                }
+                (None, None) => (Tone::Good, format!("sink `{sink}` has resumed")),
+            };
+            self.journal.log_activity(tone, text);
+        }
+        for pause in now.iter().filter(|pause| !is_among(pause, before)) {
+            self.journal.log_activity(Tone::Warning, pause.describe());
         }
     }
 
@@ -169,6 +213,52 @@ fn record_sink_error(before: &[SinkStatus], status: &mut RelayStatus) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::relay::pause::{EndedPause, Pauses};
+
+    #[test]
+    fn the_activity_log_says_who_has_replaced_or_ended_a_pause() {
+        let publisher = Publisher::new(Journal::default());
+        let channel = PauseChannel::default();
+        publisher.follow_pauses(channel.clone());
+        let [first, second] = [1, 2].map(Timestamp::from_micros);
+        for (operator, since) in [("ann", first), ("bob", second)] {
+            let operator = operator.to_owned();
+            let pause =
+                PausedSink { sink: "out".to_owned(), operator, since, ..PausedSink::default() };
+            publisher.update(|status| status.paused = vec![pause]);
+        }
+        let end = EndedPause { sink: "out".to_owned(), since: second, operator: None };
+        channel.set(Pauses { ended: vec![end], ..Pauses::default() });
+        publisher.update(|status| status.paused.clear());
+
+        let texts =
+            Vec::from_iter(publisher.journal.activity_after(0).into_iter().map(|it| it.text));
+        let expected = [
+            "sink `out` is paused by ann",
+            "bob replaced ann's pause of sink `out`",
+            "sink `out` is paused by bob",
+            "sink `out` has resumed, because its pause's timer has run out",
+        ];
+        assert_eq!(texts, expected);
+    }
+
+    #[test]
+    fn a_takeover_is_logged_but_neither_a_start_nor_a_reconnection() {
+        let publisher = Publisher::new(Journal::default());
+        for ownership in [
+            Ownership::Owner,
+            Ownership::Standby { holder: "pid 7".to_owned() },
+            Ownership::Unowned,
+            Ownership::Owner,
+            Ownership::Unowned,
+            Ownership::Owner,
+        ] {
+            publisher.update(|status| status.ownership = ownership);
+        }
+        let texts =
+            Vec::from_iter(publisher.journal.activity_after(0).into_iter().map(|it| it.text));
+        assert_eq!(texts, ["this instance has taken over from pid 7"]);
+    }
 
     #[test]
     fn an_outage_is_one_entry_in_the_activity_log() {

@@ -89,9 +89,9 @@ async fn change(
     let config = Arc::clone(&endpoint.status.borrow().config);
     let outcome = match head.uri.path() {
         PAUSE => pause::pause(read_request(body).await?, peer, config).await,
-        RESUME => pause::resume(read_request(body).await?, config).await,
-        CANCEL_RESEND => resend::cancel(read_request(body).await?, endpoint).await,
-        _ => resend::start(read_request(body).await?, endpoint),
+        RESUME => pause::resume(read_request(body).await?, peer, config).await,
+        CANCEL_RESEND => resend::cancel(read_request(body).await?, peer, endpoint).await,
+        _ => resend::start(read_request(body).await?, peer, endpoint),
     };
     outcome.map_err(|failure| (status_code_for(&failure), failure))
 }

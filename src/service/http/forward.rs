@@ -10,10 +10,11 @@ use crate::service::status::Status;
 
 /// Forwards `request` if another instance is active and the backend supports forwarding, in which
 /// case `status` has a `forwarder`. Otherwise passes it to this instance's relay, or fails if that
-/// is a standby.
+/// is a standby. `client` is the address from which the request came.
 pub(super) async fn send_to_active_instance(
     status: &Status,
     request: ParkedRequest,
+    client: String,
 ) -> Result<ParkedAnswer, Failure> {
     let received_at = Instant::now();
     let instances = &status.instances;
@@ -25,10 +26,12 @@ pub(super) async fn send_to_active_instance(
         if !instances.ownership().is_owner() && instances.roster().active().is_some() {
             // A request is forwarded through a row in the database. The task continues if the
             // client disconnects, so that it still frees that row.
-            let task =
-                tokio::spawn(
-                    async move { Box::pin(forwarder.forward(&request, received_at)).await },
-                );
+            let journal = status.journal.clone();
+            let task = tokio::spawn(async move {
+                let answer = Box::pin(forwarder.forward(&request, &client, received_at)).await?;
+                request.log_outcome(answer, Some(&client), &journal);
+                Ok::<_, Failure>(answer)
+            });
             return task
                 .await
                 .map_err(|error| Failure::transient("the outcome is unknown").cause(error))?;
@@ -43,5 +46,6 @@ pub(super) async fn send_to_active_instance(
         return Err(Failure::transient(message)
             .fix("send the request to the active relay: `--relay http://HOST:PORT`"));
     }
-    status.requests.send_request_until(request, received_at + REQUEST_TIMEOUT).await
+    let requests = status.requests.for_client(Some(client));
+    requests.send_request_until(request, received_at + REQUEST_TIMEOUT).await
 }

@@ -52,8 +52,11 @@ pub(super) async fn respond(
             return Ok(ParkedAnswer::default());
         }
 
-        let request = with_default_author(read_request(body).await?, peer);
-        let answer = send_to_active_instance(&status, request).await;
+        let mut request: ParkedRequest = read_request(body).await?;
+        if let ParkedRequest::Skip { by, .. } = &mut request {
+            *by = operator_name(Some(by.as_str()), peer);
+        }
+        let answer = send_to_active_instance(&status, request, operator_name(None, peer)).await;
         answer.map_err(|failure| (status_code_for(&failure), failure))
     };
     match handle_request.await {
@@ -84,15 +87,12 @@ pub(super) async fn read_body(body: Incoming) -> Result<Bytes, RequestError> {
     Ok(body.to_bytes())
 }
 
-/// A skipped event records who skipped it. If a skip request names nobody, this fills in the peer's
-/// address.
-fn with_default_author(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
-    if let ParkedRequest::Skip { by, .. } = &mut request
-        && by.trim().is_empty()
-    {
-        *by = peer.to_canonical().to_string();
+/// Returns the name that a request has `given`, or else the client's address.
+pub(super) fn operator_name(given: Option<&str>, peer: IpAddr) -> String {
+    match given {
+        Some(name) if !name.trim().is_empty() => name.to_owned(),
+        _ => peer.to_canonical().to_string(),
     }
-    request
 }
 
 /// Returns 400 for invalid input, 503 if a retry may succeed, and 409 for the classes of failure

@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::command::run_command;
+use super::operator::operator_name;
 use super::trace::LOOKUP_TIMEOUT;
-use crate::admin::pause::{self, PauseChange, PauseRequest};
+use crate::admin::pause::{self, PauseChange, PauseRequest, ResumeRequest, SeenPauses};
 use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{MAX_DURATION, at_most, parse_duration};
@@ -25,12 +26,15 @@ pub(super) struct PauseBody {
     duration: Option<String>,
     /// The operator's name, which defaults to the client's address.
     by: Option<String>,
+    seen_pauses: Option<SeenPauses>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ResumeBody {
     sink: Option<String>,
+    by: Option<String>,
+    seen_pauses: Option<SeenPauses>,
 }
 
 pub(super) async fn pause(
@@ -38,20 +42,25 @@ pub(super) async fn pause(
     peer: IpAddr,
     config: Arc<Config>,
 ) -> Result<Value, Failure> {
-    let operator = body.by.filter(|name| !name.trim().is_empty());
     let request = PauseRequest {
         sink: body.sink,
         reason: body.reason.filter(|reason| !reason.trim().is_empty()),
-        operator: operator.unwrap_or_else(|| peer.to_canonical().to_string()),
+        operator: operator_name(body.by.as_deref(), peer),
         duration: body.duration.as_deref().map(parse_pause_duration).transpose()?,
+        seen_pauses: body.seen_pauses,
     };
     let command = move || async move { pause::pause(&for_all_shards(&config), &request).await };
     Ok(describe(&run_command(LOOKUP_TIMEOUT, command).await?))
 }
 
-pub(super) async fn resume(body: ResumeBody, config: Arc<Config>) -> Result<Value, Failure> {
-    let command =
-        move || async move { pause::resume(&for_all_shards(&config), body.sink.as_deref()).await };
+pub(super) async fn resume(
+    body: ResumeBody,
+    peer: IpAddr,
+    config: Arc<Config>,
+) -> Result<Value, Failure> {
+    let operator = operator_name(body.by.as_deref(), peer);
+    let request = ResumeRequest { sink: body.sink, operator, seen_pauses: body.seen_pauses };
+    let command = move || async move { pause::resume(&for_all_shards(&config), &request).await };
     Ok(describe(&run_command(LOOKUP_TIMEOUT, command).await?))
 }
 
@@ -62,7 +71,7 @@ fn for_all_shards(config: &Config) -> Config {
 }
 
 fn parse_pause_duration(text: &str) -> Result<Duration, Failure> {
-    let duration = parse_duration(text).ok_or_else(|| {
+    let duration = parse_duration(text.trim()).ok_or_else(|| {
         Failure::configuration(format!("`{text}` is not a duration"))
             .fix("give a number with a unit, such as `30m` or `2h`")
     })?;

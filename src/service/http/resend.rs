@@ -5,6 +5,7 @@
 //! client polls for its outcome. A request covers all shards, and a standby accepts it too, because
 //! each active relay finds the stored resend itself.
 
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +17,17 @@ use tokio::sync::watch;
 
 use super::EndpointState;
 use super::command::run_command;
+use super::operator::operator_name;
 use super::trace::LOOKUP_TIMEOUT;
 #[cfg(feature = "cassandra")]
 use crate::admin::cassandra::GroupResends;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore, is_no_resend};
 use crate::config::{Config, SourceConfig};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::{ParkedError, ParkedRequest};
 use crate::report::resend::ResendStatus;
-use crate::service::status::Status;
+use crate::service::status::{Status, Tone};
 
 /// The time limit of counting, so that a request that hangs cannot block later ones.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -56,6 +59,8 @@ pub(super) struct ResendBody {
 pub(super) struct CancelBody {
     /// Whether to stop at once, even if that leaves keys incomplete.
     force: bool,
+    /// If set, the request is refused unless the latest resend was requested at this time.
+    requested_at: Option<Timestamp>,
 }
 
 /// The latest `POST /resend` that this endpoint has accepted, if any.
@@ -89,9 +94,7 @@ enum ResendAction {
         options: Box<ResendOptions>,
         is_dry_run: bool,
     },
-    Cancel {
-        force: bool,
-    },
+    Cancel(CancelBody),
     ReadProgress,
 }
 
@@ -122,7 +125,11 @@ impl ResendBody {
 
 /// Begins to count the selected events, and returns the request's number. Unless it is a dry run,
 /// the resend then starts.
-pub(super) fn start(body: ResendBody, endpoint: &EndpointState) -> Result<Value, Failure> {
+pub(super) fn start(
+    body: ResendBody,
+    peer: IpAddr,
+    endpoint: &EndpointState,
+) -> Result<Value, Failure> {
     let is_dry_run = body.dry_run;
     let action = ResendAction::Plan { options: Box::new(body.into_options()?), is_dry_run };
 
@@ -134,11 +141,12 @@ pub(super) fn start(body: ResendBody, endpoint: &EndpointState) -> Result<Value,
     tokio::spawn(async move {
         match run(action, config, COUNT_TIMEOUT).await {
             Ok(plan) => {
-                report.state = if is_dry_run {
-                    ResendRequestState::Planned
+                if is_dry_run {
+                    report.state = ResendRequestState::Planned;
                 } else {
-                    ResendRequestState::Started
-                };
+                    report.state = ResendRequestState::Started;
+                    log_action(&current_status, peer, "requested a resend");
+                }
                 report.plan = Some(plan);
             }
             Err(failure) => {
@@ -155,11 +163,16 @@ pub(super) fn start(body: ResendBody, endpoint: &EndpointState) -> Result<Value,
     Ok(answer)
 }
 
-pub(super) async fn cancel(body: CancelBody, endpoint: &EndpointState) -> Result<Value, Failure> {
+pub(super) async fn cancel(
+    body: CancelBody,
+    peer: IpAddr,
+    endpoint: &EndpointState,
+) -> Result<Value, Failure> {
     let config = Arc::clone(&endpoint.status.borrow().config);
     let was_counting = endpoint.resend_request.lock().as_ref().is_some_and(is_counting);
-    match run(ResendAction::Cancel { force: body.force }, config, LOOKUP_TIMEOUT).await {
+    match run(ResendAction::Cancel(body), config, LOOKUP_TIMEOUT).await {
         Ok(answer) => {
+            log_action(&endpoint.status, peer, "canceled the resend");
             tokio::spawn(wake_relay(endpoint.status.clone()));
             Ok(answer)
         }
@@ -203,6 +216,11 @@ fn register_request(latest: &LatestResendRequest) -> Result<ResendRequestReport,
 
 fn is_counting(request: &ResendRequestReport) -> bool {
     request.state == ResendRequestState::Counting
+}
+
+fn log_action(status: &watch::Receiver<Status>, peer: IpAddr, action: &str) {
+    let text = format!("{} {action}", operator_name(None, peer));
+    status.borrow().journal.log_activity(Tone::Plain, text);
 }
 
 /// Makes this process's relay read the stored resend now, instead of at its next periodic check.
@@ -253,7 +271,12 @@ async fn execute(
             }
             Ok(describe_plan(&plan, config))
         }
-        ResendAction::Cancel { force } => {
+        ResendAction::Cancel(CancelBody { force, requested_at }) => {
+            if let Some(seen) = requested_at
+                && jobs.latest().await?.requested_at != seen
+            {
+                return Err(another_resend());
+            }
             let note = jobs.cancel(force).await?;
             Ok(json!({"note": note}))
         }
@@ -299,6 +322,7 @@ fn describe_progress(resend: &ResendStatus) -> Value {
     };
     json!({
         "state": state,
+        "requested_at": resend.requested_at,
         // A resend also repeats the events that are written to its keys while it runs, so it can
         // exceed its plan.
         "events": resend.events.max(progress.sent),
@@ -333,4 +357,11 @@ fn invalid_selection() -> Failure {
 fn still_counting() -> Failure {
     Failure::definite("the events of an earlier resend request are still being counted")
         .fix("repeat this request when the count has finished")
+}
+
+fn another_resend() -> Failure {
+    Failure::definite(
+        "nothing was canceled, because another resend has followed the one that you saw",
+    )
+    .fix("look at its progress, and decide again")
 }

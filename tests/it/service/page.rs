@@ -8,13 +8,14 @@
 //! The submodule `attacks` tests that cross-site and unauthenticated requests are rejected, and
 //! `gaps` tests the list of tables with a gap. `actions` uses the buttons that the tests of parking
 //! do not, and `scale` has a relay with many tables, routes and topics. `pictures` takes the
-//! screenshots for the README.
+//! screenshots for the README. `stale_actions` acts on a state that someone else has changed.
 
 mod actions;
 mod attacks;
 mod gaps;
 mod pictures;
 mod scale;
+mod stale_actions;
 
 use serde_json::json;
 

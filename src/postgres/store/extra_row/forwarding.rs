@@ -68,6 +68,8 @@ pub(super) struct ForwardedRequest {
     accept_by: Timestamp,
     answer_by: Timestamp,
     stage: RequestStage,
+    /// The address from which the standby received the request. Version 0.9.0 omits it.
+    client: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -153,8 +155,9 @@ impl RequestForwarder {
         }
     }
 
-    /// Passes `request`, which arrived at `received_at`, to the active instance, and returns the
-    /// answer. If this call is canceled, the row stays occupied until the request expires.
+    /// Passes `request`, which arrived from `client` at `received_at`, to the active instance, and
+    /// returns the answer. If this call is canceled, the row stays occupied until the request
+    /// expires.
     ///
     /// # Errors
     ///
@@ -162,12 +165,13 @@ impl RequestForwarder {
     pub async fn forward(
         &self,
         request: &ParkedRequest,
+        client: &str,
         received_at: Instant,
     ) -> Result<ParkedAnswer, Failure> {
         let request = serde_json::to_value(request)
             .map_err(|error| not_carried_out("the request cannot be stored").cause(error))?;
         loop {
-            if let Some(answer) = Box::pin(self.try_forward(&request, received_at)).await? {
+            if let Some(answer) = Box::pin(self.try_forward(&request, client, received_at)).await? {
                 return Ok(answer);
             }
         }
@@ -177,6 +181,7 @@ impl RequestForwarder {
     async fn try_forward(
         &self,
         request: &Value,
+        client: &str,
         received_at: Instant,
     ) -> Result<Option<ParkedAnswer>, Failure> {
         let prepared =
@@ -197,6 +202,7 @@ impl RequestForwarder {
             ),
             answer_by: add_delay(free_row.now, time_left),
             stage: RequestStage::Waiting(request.clone()),
+            client: Some(client.to_owned()),
         };
         let exchange = Box::pin(self.store_and_await(&session, &free_row, &waiting));
         let outcome = timeout_at(received_at + ANSWER_LIMIT, exchange)
@@ -251,6 +257,7 @@ impl RequestForwarder {
         // `answer_by` is by the database's clock, so convert it to a deadline on this machine's.
         let seconds_left = forwarded.answer_by.seconds_since(reading.now);
         let deadline = reading.began + Duration::from_secs_f64(seconds_left).min(RUN_LIMIT);
+        let relay = relay.for_client(forwarded.client.clone());
         let outcome = match serde_json::from_value(request) {
             Ok(request) => relay.send_request_until(request, deadline).await,
             Err(_) => Err(Failure::configuration(

@@ -19,7 +19,6 @@ use tracing::info;
 use super::{Parker, convert};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 use crate::relay::backend::Storage;
 use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::core::context::Context;
@@ -29,7 +28,6 @@ use crate::relay::core::queues::{Flush, HeldEvent};
 use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::relay::parked::{EventName, ParkedFilter, ParkedQueueSummary, qualified_name};
 use crate::relay::receipt::{Disposition, FinalOutcome};
-use crate::relay::status::journal::Tone;
 use crate::relay::store::{StoreContent, StoreJob};
 
 /// How long a request waits for pending writes and retries. After that it applies to what is
@@ -226,10 +224,6 @@ impl Parker {
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
         info!(events, keys, "retrying parked events at an operator's request");
-        cx.pipeline.journal.log_activity(
-            Tone::Plain,
-            format!("an operator retried {}", counted(answer.events, "parked event")),
-        );
 
         // A sink would otherwise reject the events from its cache of earlier rejections, without
         // asking the broker.
@@ -358,7 +352,7 @@ impl Parker {
     }
 }
 
-/// Records a skip in the log, the web UI's journal and the metrics. `by` names the operator.
+/// Records a skip in the log and the metrics. `by` names the operator.
 fn log_skip(
     cx: &Context<'_>,
     ParkedAnswer { events, in_doubt, .. }: ParkedAnswer,
@@ -368,11 +362,6 @@ fn log_skip(
 ) {
     let verb = if is_erasure { "erased" } else { "skipped" };
     info!(events, in_doubt, reason, by, "an operator {verb} parked events");
-    let mut note = format!("{by} {verb} {}: {reason}", counted(events, "event"));
-    if in_doubt > 0 {
-        note += &format!(" ({in_doubt} may already have reached the broker)");
-    }
-    cx.pipeline.journal.log_activity(Tone::Warning, note);
     cx.pipeline.metrics.events_skipped.inc_by(events);
 }
 

@@ -24,9 +24,18 @@ export function retryButton(key, label, causes, destination) {
     confirmAction({ title, content, confirmLabel: "Retry" }, async () => {
       /** @type {{events: number}} */
       const answer = await ask("parked", { retry: { cause: code, to: destination?.name || sink || undefined } });
-      announce(`Asked the relay to retry ${counted(answer.events, "event")}.`);
+      announceRetry(answer.events);
     });
   });
+}
+
+/**
+ * Reports the outcome of a retry, or throws if it found no event.
+ * @param {number} events
+ */
+export function announceRetry(events) {
+  if (!events) throw new Error("Nothing was retried, because the events are no longer parked for this cause.");
+  announce(`Asked the relay to retry ${counted(events, "event")}.`);
 }
 
 /**
@@ -55,6 +64,8 @@ export function askToSkip(filter, facts, onSkipped) {
   confirmAction({ title: "Skip this event?", content, confirmLabel: "Skip event" }, async ({ reason }) => {
     /** @type {{events: number, in_doubt?: number}} */
     const answer = await ask("parked", { skip: { filter, reason, by: "" } });
+    if (!answer.events) throw new Error("Nothing was skipped, because the event is no longer parked. Trace its ID to see what happened to it.");
+
     const warnings = answer.in_doubt ? ["An earlier attempt may have reached the broker, so consumers may still receive it."] : [];
     announce(`Skipped ${counted(answer.events, "event")}.`, ...warnings);
     onSkipped?.();

@@ -1,7 +1,7 @@
 // Asks the operator to confirm an action in a modal dialog. Polling never touches a dialog, so typed input stays.
 
 import { describeError } from "./api.js";
-import { make, patch } from "./dom.js";
+import { make, patch, restoreFocus } from "./dom.js";
 import { announceError } from "./notice.js";
 import { button, prose } from "./render.js";
 
@@ -29,7 +29,12 @@ export function confirmAction({ title, content, confirmLabel }, act) {
       else announceError(describeError(failure));
     }
   });
-  dialog.onclose = () => dialog.remove();
+  const opener = document.activeElement;
+  dialog.onclose = () => {
+    dialog.remove();
+    // The browser returns the focus to the opener, unless that has disappeared meanwhile.
+    if (opener instanceof HTMLElement && document.activeElement === document.body) restoreFocus(opener);
+  };
   dialog.append(form);
   document.body.append(dialog);
   dialog.showModal();

@@ -41,8 +41,16 @@ export function makeSvg(tag, attributes, ...children) {
 export function patch(parent, children) {
   const focused = document.activeElement;
   patchChildren(parent, toNodes(children));
-  // An element loses the focus when it is moved.
-  if (focused instanceof HTMLElement && focused !== document.activeElement) focused.focus({ preventScroll: true });
+  if (focused instanceof HTMLElement && focused !== document.activeElement) restoreFocus(focused);
+}
+
+/**
+ * Focuses `element`, which loses the focus when it is moved. If it is gone or hidden, the current tab takes the focus.
+ * @param {HTMLElement} element
+ */
+export function restoreFocus(element) {
+  const target = element.checkVisibility() ? element : document.querySelector("section[tabindex]:not([hidden])");
+  if (target instanceof HTMLElement) target.focus({ preventScroll: true });
 }
 
 /**

@@ -5,8 +5,9 @@ import { confirmAction, onSubmit } from "./dialog.js";
 import { find, make, patch } from "./dom.js";
 import { counted, dateAndTime } from "./format.js";
 import { announce } from "./notice.js";
-import { button, factList, prose } from "./render.js";
+import { button, exactKey, factList, prose } from "./render.js";
 
+/** @import { Child } from "./dom.js" */
 /** @import { Page, ResendPlan, ResendProgress, ResendStatus } from "./types.js" */
 
 /** Most counts end quickly, so the first poll for a plan comes early. */
@@ -15,6 +16,8 @@ const ACTIVE_POLL_INTERVAL_MS = 3000;
 const WAITING_POLL_INTERVAL_MS = 10_000;
 /** How often to look for a resend that was started elsewhere, or to retry after an error. Each request opens a database connection. */
 const IDLE_POLL_INTERVAL_MS = 30_000;
+/** The names of the form's fields, with their labels in a plan. */
+const FILTER_LABELS = { key: "Key", aggregate_type: "Aggregate type", event_type: "Event type", table: "Table", since: "Since", until: "Until" };
 const STATE_LABELS = { running: "Running", canceling: "Canceling", canceled: "Canceled", done: "Done" };
 
 let pollAt = 0;
@@ -59,18 +62,39 @@ async function showPlan({ table, since, until, ...names }) {
     const selection = { ...filter, table, all: !Object.keys(filter).length };
     const plan = await submit({ ...selection, dry_run: true });
     message.textContent = "";
-    askToStart(selection, plan);
+    askToStart(selection, describeFilter({ ...filter, table }), plan);
   } catch (error) {
     message.replaceChildren(make("p", { class: "error" }, ...prose(describeError(error))));
   }
 }
 
 /**
+ * Lists the conditions of a request, with their labels.
+ * @param {Record<string, string>} fields
+ */
+function describeFilter(fields) {
+  /** @type {Record<string, Child>} */
+  const conditions = {};
+  for (const [name, label] of Object.entries(FILTER_LABELS)) {
+    if (!fields[name]) continue;
+
+    const isTime = name === "since" || name === "until";
+    conditions[label] = isTime ? dateAndTime(fields[name]) : exactKey(fields[name]);
+  }
+  return Object.keys(conditions).length ? conditions : { Filter: "None, which selects every event" };
+}
+
+/**
  * @param {object} selection
+ * @param {Record<string, Child>} filter The description of `selection`.
  * @param {ResendPlan} plan
  */
-function askToStart(selection, plan) {
-  const content = [paragraph("Consumers will receive these events again. This cannot be undone."), ...describePlan(plan)];
+function askToStart(selection, filter, plan) {
+  const content = [
+    paragraph("Consumers will receive these events again. This cannot be undone."),
+    paragraph("Newer events of their keys are included, even if they are written after this plan, so more events may be sent."),
+    ...describePlan(filter, plan),
+  ];
   confirmAction({ title: `Resend ${counted(plan.sendable, "event")}?`, content, confirmLabel: "Start resend" }, async () => {
     try {
       await submit(selection);
@@ -102,10 +126,14 @@ async function submit(body) {
   }
 }
 
-/** @param {ResendPlan} plan */
-function describePlan(plan) {
+/**
+ * @param {Record<string, Child>} filter
+ * @param {ResendPlan} plan
+ */
+function describePlan(filter, plan) {
   const destinations = plan.destinations.map((it) => `${counted(it.events, "event")} to ${it.destination} (sink ${it.sink})`);
   const facts = factList({
+    ...filter,
     Selected: `${counted(plan.events, "event")} of ${counted(plan.keys, "key")}`,
     Including: plan.later_events ? `${counted(plan.later_events, "later event")}, so that each key ends on its newest` : null,
     Destinations: destinations.join("\n"),
@@ -133,14 +161,15 @@ function describeProgress(resend) {
   if (resend.state !== "running") return description;
 
   const bar = make("progress", { "aria-label": "Resend", value: String(resend.sent), max: String(resend.events) });
-  return [...description, bar, button("cancel-resend", "Cancel resend…", askToCancel)];
+  return [...description, bar, button("cancel-resend", "Cancel resend…", () => askToCancel(resend))];
 }
 
-function askToCancel() {
+/** @param {ResendProgress} resend */
+function askToCancel({ requested_at: requestedAt }) {
   const content = [paragraph("The keys that have begun are completed first, so that each ends on its newest event.")];
   confirmAction({ title: "Cancel the resend?", content, confirmLabel: "Cancel resend" }, async () => {
     /** @type {{note: string | null}} */
-    const { note } = await ask("resend/cancel", {});
+    const { note } = await ask("resend/cancel", { requested_at: requestedAt });
     pollAt = 0;
     announce(note ?? "Asked the relay to cancel the resend.");
   });
