@@ -2,26 +2,37 @@
 //!
 //! An event can be in a schedule table, in its outbox table, in the relay's memory, in
 //! `pgoutbox.parked` or in the receipts. It moves through these in that order, so reading them in
-//! the same order cannot miss it.
+//! the same order cannot miss it. Asking the relay can be slow, so the last two are also read
+//! first, which leaves few rows to ask about.
 //!
 //! A *receipt source* is a table's OID and name, under which its receipts are stored. A table that
 //! was renamed or recreated can have several.
 //!
-//! The submodule `rows` finds the outbox rows, and `record` reads a delivered event back from
-//! Kafka. `answer` defines the result, [`TracedEvent`], which has a method for each state of an
-//! event.
+//! | Submodule | Responsibility |
+//! |---|---|
+//! | `answer` | Defines the result. [`TracedEvent`] has a method for each state of an event |
+//! | `rows` | Finds the outbox rows |
+//! | `memory` | Asks the running relay which of those rows it has in memory |
+//! | `history` | Describes an event's receipts, and picks the one that decides its state |
+//! | `blockers` | Finds the parked events that hold a key back, however old they are |
+//! | `record` | Reads a delivered event back from Kafka |
 
 mod answer;
 mod rows;
+mod memory;
+mod history;
+mod blockers;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::warn;
 
-pub use self::answer::{EventState, TracedEvent};
+pub use self::answer::{EventState, Trace, TracedEvent};
+use self::history::History;
+pub use self::history::Outcome;
 pub use self::record::{StoredRecord, read_record};
-use self::rows::OutboxRow;
+use self::rows::{FoundRows, OutboxRow};
 use super::connection;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Place, Role};
@@ -30,14 +41,17 @@ use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{
     AuditStore, KnownTables, ReceiptSource, SourceIndex, UnaccountedRow, WantedReceipt,
-    latest_receipts,
+    find_receipts,
 };
 use crate::postgres::store::{RelayView, parked};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
 use crate::relay::parked::{ParkedFilter, ParkedState, qualified_name};
-use crate::relay::receipt::{Receipt, ReceiptKey};
+use crate::relay::receipt::ReceiptKey;
+
+/// The maximum number of rows that are traced per table.
+const MAX_ROWS: usize = 20;
 
 /// The maximum number of parked events that are read for one ID from each shard.
 const MAX_PARKED_EVENTS_PER_ID: usize = 100;
@@ -46,7 +60,8 @@ const MAX_PARKED_EVENTS_PER_ID: usize = 100;
 pub enum TraceSelection {
     /// The events with this ID.
     Id(String),
-    /// The latest rows with this aggregate ID or ordering key.
+    /// The latest rows with this aggregate ID or ordering key, and the parked events that block
+    /// them.
     Key(String),
 }
 
@@ -55,6 +70,7 @@ struct Tracer<'a, L> {
     session: SqlSession,
     /// The name of the relay or set of shards that the receipts belong to.
     relay: &'a str,
+    shards: Vec<Config<PostgresConfig>>,
     /// The stored state and the table descriptions of each shard.
     views: Vec<RelayView>,
     /// Limits the search to one table.
@@ -81,7 +97,7 @@ pub async fn trace<F>(
     target: &TraceSelection,
     table: Option<String>,
     locate: impl Fn(ParkedFilter) -> F,
-) -> Result<Vec<TracedEvent>, Failure>
+) -> Result<Trace, Failure>
 where
     F: Future<Output = Option<ParkedAnswer>>,
 {
@@ -112,15 +128,27 @@ where
     // only for parked events.
     let table_filter = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
     let scheduled = find_scheduled(&session, &config.source, target, &table_filter).await;
-    let rows = rows::find(&session, &shards, &views, target, &table_filter).await?;
+    let FoundRows { rows, truncated_tables } =
+        rows::find(&session, &shards, &views, target, &table_filter).await?;
 
-    let tracer = Tracer { session, relay, views, table, locate_in_memory: locate, audit };
+    let tracer = Tracer { session, relay, shards, views, table, locate_in_memory: locate, audit };
     let mut events = Vec::new();
     for rows_of_table in rows.chunk_by(|a, b| a.table.oid == b.table.oid) {
         events.extend(tracer.trace_rows(rows_of_table).await?);
     }
-    if let TraceSelection::Id(id) = target {
-        events.extend(tracer.trace_without_row(id, &rows).await?);
+    match target {
+        TraceSelection::Id(id) => events.extend(tracer.trace_without_row(id, &rows).await?),
+        TraceSelection::Key(key) => {
+            let blockers = Box::pin(tracer.find_unlisted_blockers(key, &events)).await?;
+            events = [blockers, events].concat();
+        }
+    }
+    let mut omissions = Vec::new();
+    for table in truncated_tables {
+        omissions.push(format!(
+            "only the latest {MAX_ROWS} matching events of `{table}` are shown, and any parked event that \
+             blocks them; an older event can be traced by its ID"
+        ));
     }
 
     // A failure to read the schedule tables is only a warning if the event was found elsewhere.
@@ -128,15 +156,17 @@ where
     let scheduled = match scheduled {
         Err(failure) if events.iter().any(is_found) => {
             warn!(%failure, "scheduled events are not listed");
-            Vec::new()
+            Trace::default()
         }
         other => other?,
     };
-    if !scheduled.is_empty() {
+    if !scheduled.events.is_empty() {
         // The event is scheduled, so it must not also be reported as unknown.
         events.retain(is_found);
     }
-    Ok([events, scheduled].concat())
+    events.extend(scheduled.events);
+    omissions.extend(scheduled.omissions);
+    Ok(Trace { events, omissions })
 }
 
 /// Finds the target's events in the schedule tables. `table_filter` may name a schedule table or
@@ -146,89 +176,110 @@ async fn find_scheduled(
     source: &PostgresConfig,
     target: &TraceSelection,
     table_filter: &ParkedFilter,
-) -> Result<Vec<TracedEvent>, Failure> {
+) -> Result<Trace, Failure> {
     let (role, value) = match target {
         TraceSelection::Id(id) => (Role::Id, id),
         TraceSelection::Key(key) => (Role::AggregateId, key),
     };
-    let mut events = Vec::new();
+    let mut found = Trace::default();
     for mut table in ScheduleTable::all(source) {
         if table_filter.includes_table(&table.outbox.schema, &table.outbox.table)
             || table_filter.includes_table(&table.name.schema, &table.name.table)
         {
             table.describe_outbox(session, source).await?;
-            let rows = table.find(session, role, value).await?;
-            events.extend(rows.into_iter().map(|row| TracedEvent::scheduled(&table, row)));
+            let mut rows = table.find(session, role, value, MAX_ROWS + 1).await?;
+            if rows.len() > MAX_ROWS {
+                rows.truncate(MAX_ROWS);
+                found.omissions.push(format!(
+                    "only the {MAX_ROWS} matching events of `{}` that are due first are shown",
+                    table.name
+                ));
+            }
+            found.events.extend(rows.into_iter().map(|row| TracedEvent::scheduled(&table, row)));
         }
     }
-    Ok(events)
+    Ok(found)
+}
+
+/// Returns the filter for the events of `table` that have one of the row IDs `ids`.
+fn id_filter(table: &str, ids: &[String]) -> ParkedFilter {
+    // The ID of a `char(n)` column may be stored with or without its padding.
+    let forms = ids.iter().flat_map(|id| [id.trim_end_matches(' '), id.as_str()]);
+    let distinct_forms: BTreeSet<&str> = forms.collect();
+    ParkedFilter {
+        ids: distinct_forms.into_iter().map(str::to_owned).collect(),
+        table: Some(table.to_owned()),
+        ..ParkedFilter::default()
+    }
 }
 
 impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<'_, L> {
-    /// Traces `rows`, which all belong to one table, with a single scan of that table's receipts.
+    /// Traces `rows`, which all belong to one table.
     async fn trace_rows(&self, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
-        let Some(OutboxRow { table, state, .. }) = rows.first() else { return Ok(Vec::new()) };
+        let Some(first_row) = rows.first() else { return Ok(Vec::new()) };
+        let mut stored = self.trace_stored(rows).await?;
 
-        let mut found = Vec::new();
-        for row in rows {
-            let filter = ParkedFilter {
-                // The ID of a `char(n)` column may be stored with or without its padding.
-                ids: vec![row.id.trim_end_matches(' ').to_owned(), row.id.clone()],
-                table: Some(table.name.to_string()),
-                ..ParkedFilter::default()
-            };
-            let in_memory =
-                if row.is_processed { None } else { (self.locate_in_memory)(filter.clone()).await };
-            let parked = self.find_parked(&filter, Some(row)).await?.into_values().next();
-            found.push((row, in_memory, parked));
+        let mut unsettled_ids = Vec::new();
+        for (row, event) in rows.iter().zip(&stored) {
+            if event.is_none() && !row.is_processed {
+                unsettled_ids.push(row.id.clone());
+            }
+        }
+        let table = first_row.table.name.to_string();
+        let in_memory = memory::locate_each(&self.locate_in_memory, &table, &unsettled_ids).await;
+        // An event that the relay does not have may have left its memory since the first read.
+        if in_memory.values().any(|counts| counts.events + counts.waiting == 0) {
+            stored = self.trace_stored(rows).await?;
         }
 
-        // A parked row needs no receipt lookup, unless it has no creation time: the parked event
-        // may then belong to an earlier row with the same ID.
-        let needs_receipt_lookup = |row: &OutboxRow, parked: &Option<TracedEvent>| {
-            parked.is_none() || row.created_at.is_none()
-        };
-        let to_look_up = found.iter().filter(|(row, _, parked)| needs_receipt_lookup(row, parked));
-        let wanted: Vec<_> = to_look_up.map(|(row, ..)| row.receipt_query()).collect();
-        let all_sources = self.receipt_sources().await?;
-        let sources = SourceIndex::new(&all_sources, &KnownTables::new(state)).of_table(table);
-        let mut receipts = latest_receipts(&self.session, &sources, &wanted).await?.into_iter();
-
-        // `receipts` has one entry for each row that was looked up, in the same order.
-        let answers = found.into_iter().map(|(row, in_memory, parked)| {
-            let receipt =
-                if needs_receipt_lookup(row, &parked) { receipts.next().flatten() } else { None };
-            // The parked event is outdated if the receipt records a delivery after it was parked or
-            // skipped.
-            let current_parked = match (parked, &receipt) {
-                (Some(parked), Some(receipt)) if parked.is_superseded_by(receipt) => None,
-                (parked, _) => parked,
-            };
-            match current_parked {
-                Some(parked) => TracedEvent { created_at: row.created_at, has_row: true, ..parked },
-                None => self.trace_unparked_row(row, in_memory, receipt),
-            }
+        let events = rows.iter().zip(stored).map(|(row, event)| {
+            event.unwrap_or_else(|| self.trace_unrecorded_row(row, in_memory.get(&row.id).copied()))
         });
-        Ok(answers.collect())
+        Ok(events.collect())
     }
 
-    /// Determines the state of a row that is not parked. `in_memory` is the relay's answer, if it
-    /// has given one.
-    fn trace_unparked_row(
+    /// Returns what `pgoutbox.parked` and the receipts say about each of `rows`, if anything. The
+    /// rows all belong to one table, whose receipts are scanned once.
+    async fn trace_stored(&self, rows: &[OutboxRow]) -> Result<Vec<Option<TracedEvent>>, Failure> {
+        let Some(OutboxRow { table, state, .. }) = rows.first() else { return Ok(Vec::new()) };
+
+        let mut parked_events = Vec::new();
+        for row in rows {
+            let filter = id_filter(&table.name.to_string(), std::slice::from_ref(&row.id));
+            parked_events.push(self.find_parked(&filter, Some(row)).await?.into_values().next());
+        }
+
+        let wanted: Vec<_> = rows.iter().map(OutboxRow::receipt_query).collect();
+        let all_sources = self.receipt_sources().await?;
+        let sources = SourceIndex::new(&all_sources, &KnownTables::new(state)).of_table(table);
+        let receipts = find_receipts(&self.session, &sources, &wanted).await?;
+
+        let mut events = Vec::new();
+        for ((row, parked), receipts) in rows.iter().zip(parked_events).zip(receipts) {
+            let history = History::new(receipts);
+            // A later delivery outdates a skip or a dead letter. An event that still waits can be
+            // outdated only if the row has no creation time, because it may then belong to an
+            // earlier row with the same ID.
+            let current_parked = parked.filter(|parked| {
+                let is_certain = parked.state == EventState::Parked && row.created_at.is_some();
+                is_certain || !history.deciding().is_some_and(|it| parked.is_superseded_by(it))
+            });
+            events.push(match current_parked {
+                Some(parked) => Some(parked.with_row(row).with_other_outcomes(&history)),
+                None => TracedEvent::of_row(row).with_history(&history),
+            });
+        }
+        Ok(events)
+    }
+
+    /// Determines the state of a row that is not parked and has no receipt. `in_memory` is the
+    /// relay's answer, if it has given one.
+    fn trace_unrecorded_row(
         &self,
         row: &OutboxRow,
         in_memory: Option<ParkedAnswer>,
-        receipt: Option<Receipt>,
     ) -> TracedEvent {
-        let event = TracedEvent {
-            created_at: row.created_at,
-            has_row: true,
-            has_other_tables: row.state.registry.tables.len() > 1,
-            ..TracedEvent::new(&row.id, Some(&row.table.name.to_string()))
-        };
-        if let Some(receipt) = receipt {
-            return event.with_receipt(receipt);
-        }
+        let event = TracedEvent::of_row(row);
 
         let mut audit_findings = self.audit.iter().flat_map(|audit| &audit.unaccounted);
         // A finding's `key` identifies a row by its ID and creation time. `may_be_in` allows for a
@@ -318,23 +369,30 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             }
         }
 
-        // Use each table's latest receipt. It replaces a skipped event or dead letter only if it
-        // shows a later delivery, and never replaces an event that is still parked.
+        // The receipts of a table replace a skipped event or dead letter only if they show a later
+        // delivery, and never replace an event that is still parked.
         for (table, (ids, sources)) in searches {
             // Without a row, there is neither a creation time nor a transaction ID (`not_before`)
             // to narrow the search.
             let keys = ids.iter().map(|id| ReceiptKey::new(id.as_bytes(), None));
             let wanted: Vec<_> =
                 keys.map(|key| WantedReceipt { key, created: None, not_before: None }).collect();
-            let found = latest_receipts(&self.session, &sources, &wanted).await?;
-            let found = ids.iter().zip(found).filter_map(|(id, receipt)| Some((id, receipt?)));
-            if let Some((id, latest)) = found.max_by_key(|(_, receipt)| receipt.at)
-                && events.get(&table).is_none_or(|parked| {
-                    parked.state != EventState::Parked && parked.is_superseded_by(&latest)
-                })
-            {
-                events
-                    .insert(table.clone(), TracedEvent::new(id, Some(&table)).with_receipt(latest));
+            let found = find_receipts(&self.session, &sources, &wanted).await?;
+            let newest =
+                ids.iter().zip(found).max_by_key(|(_, found)| found.last().map(|it| it.at));
+            let Some((id, receipts)) = newest else { continue };
+            let history = History::new(receipts);
+
+            let current_parked = events.remove(&table).filter(|parked| {
+                parked.state == EventState::Parked
+                    || !history.deciding().is_some_and(|it| parked.is_superseded_by(it))
+            });
+            let event = match current_parked {
+                Some(parked) => Some(parked.with_other_outcomes(&history)),
+                None => TracedEvent::new(id, Some(&table)).with_history(&history),
+            };
+            if let Some(event) = event {
+                events.insert(table, event);
             }
         }
 

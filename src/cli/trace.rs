@@ -16,7 +16,7 @@ use super::parked::RelayClient;
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::trace::{
-    EventState, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
+    EventState, Outcome, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
 };
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::Failure;
@@ -49,7 +49,8 @@ pub(super) struct TraceArgs {
     /// The event's ID
     #[arg(allow_hyphen_values = true)]
     id: Option<String>,
-    /// Trace the latest 20 rows with this aggregate ID or ordering key in each table
+    /// Trace the latest 20 rows with this aggregate ID or ordering key in each table, and any
+    /// parked event that blocks them
     #[arg(long, allow_hyphen_values = true)]
     key: Option<String>,
     /// Search only this table, with or without its schema, or this logical message prefix
@@ -103,10 +104,10 @@ impl TraceArgs {
             let answer = timeout(time_limit, client.send_request(&request)).await.ok()?;
             answer.ok()
         };
-        let mut events = trace(config, &target, self.table.clone(), &locate).await?;
+        let mut traced = Box::pin(trace(config, &target, self.table.clone(), &locate)).await?;
 
         if self.record {
-            for event in &mut events {
+            for event in &mut traced.events {
                 // A record that cannot be read is reported with its event, and does not fail the
                 // command.
                 let result = read_record(config, event).await;
@@ -124,16 +125,20 @@ impl TraceArgs {
         }
 
         if self.json {
-            return print_json(&serde_json::json!({"events": events}));
+            return print_json(&traced);
         }
+        let events = &traced.events;
         if events.is_empty() {
             print_note(
                 "no row has this key; an event whose row is deleted can be traced by its ID",
             );
         }
         let mut screen = Screen::scrolling();
-        for event in &events {
+        for event in events {
             screen.show(&event_lines(event)).map_err(output_failure)?;
+        }
+        for omission in &traced.omissions {
+            screen.show(&[StatusLine::new("note", omission)]).map_err(output_failure)?;
         }
 
         let is_any_waiting = events
@@ -203,8 +208,14 @@ fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
             .iter()
             .map(|error| StatusLine::new("no record", error).with_tone(Tone::Warning)),
     );
+    lines.extend(event.other_outcomes.iter().map(outcome_line));
     lines.extend(event.next_step.as_ref().map(|step| StatusLine::new("next", step)));
     lines
+}
+
+fn outcome_line(outcome: &Outcome) -> StatusLine {
+    let time = outcome.at.map_or_default(|at| format!("{at}: "));
+    StatusLine::new("also", format!("{time}{}", outcome.summary))
 }
 
 fn record_lines(record: &StoredRecord) -> Vec<StatusLine> {

@@ -59,6 +59,17 @@ pub enum FinalOutcome {
     Accepted,
 }
 
+/// How an event came to be at its destination, if the relay has not simply sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Via {
+    /// A resend has sent it.
+    Resend,
+    /// An earlier session had sent it, and this one found it in Kafka. The receipt has the time of
+    /// that lookup.
+    Lookup,
+}
+
 /// An outcome with the details that many events share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 pub struct Disposition {
@@ -72,6 +83,9 @@ pub struct Disposition {
     /// 0.7.0 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterIdentity>,
+    /// Releases before 0.10.0 neither store nor read this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub via: Option<Via>,
     /// The route, setting or operator that decided not to deliver the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -163,12 +177,16 @@ impl ReceiptKey {
         Self { id, time_digest: UNKNOWN_TIME_DIGEST }
     }
 
+    /// Whether the key has a creation time, and so tells the rows with one ID apart.
+    pub fn has_time(self) -> bool {
+        self.time_digest != UNKNOWN_TIME_DIGEST
+    }
+
     /// Whether both keys can belong to the same event. An unknown creation time matches any time,
     /// because one key may come from the stream and the other from a query of the table, and
     /// either can lack that column.
     pub fn matches(self, other: Self) -> bool {
-        let is_time_unknown =
-            self.time_digest == UNKNOWN_TIME_DIGEST || other.time_digest == UNKNOWN_TIME_DIGEST;
+        let is_time_unknown = !self.has_time() || !other.has_time();
         self.id == other.id && (self.time_digest == other.time_digest || is_time_unknown)
     }
 
@@ -192,7 +210,7 @@ impl ReceiptKey {
 impl Disposition {
     /// Creates a disposition that names no sink, destination or cluster.
     pub fn new(outcome: FinalOutcome, by: Option<String>, reason: Option<String>) -> Self {
-        Self { outcome, sink: None, destination: None, cluster: None, by, reason }
+        Self { outcome, sink: None, destination: None, cluster: None, via: None, by, reason }
     }
 }
 

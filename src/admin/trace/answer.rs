@@ -4,13 +4,15 @@
 use serde::Serialize;
 
 use super::StoredRecord;
+use super::history::{History, Outcome};
+use super::rows::OutboxRow;
 use crate::postgres::jobs::schedule::{ScheduleTable, ScheduledRow};
 use crate::postgres::store::receipts::UnaccountedRow;
 use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, TRACE, WAIT};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
 use crate::relay::parked::{ParkedState, qualified_name};
-use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
+use crate::relay::receipt::{FinalOutcome, Receipt};
 use crate::report::parked::ParkedEventSummary;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -36,6 +38,14 @@ pub enum EventState {
     Unknown,
 }
 
+/// The answer of `pgoutbox trace`.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Trace {
+    pub events: Vec<TracedEvent>,
+    /// One sentence for each table that has more matching events than `events` lists.
+    pub omissions: Vec<String>,
+}
+
 /// Everything that is known about one event. A field is `None` if it is unknown or does not apply
 /// to the state.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -49,12 +59,16 @@ pub struct TracedEvent {
     /// Whether the event's row still exists, in an outbox table or a schedule table.
     pub has_row: bool,
     pub created_at: Option<Timestamp>,
-    /// When the event reached its state.
+    /// When the event reached its state. That is unknown for a delivery that was found in Kafka.
     pub at: Option<Timestamp>,
     pub sink: Option<String>,
     pub destination: Option<String>,
     pub partition: Option<u32>,
     pub offset: Option<u64>,
+    /// Whether a resend has brought the event into its state.
+    pub is_resend: bool,
+    /// What else has happened to the event, oldest first.
+    pub other_outcomes: Vec<Outcome>,
     /// The route, setting or operator that decided not to deliver the event normally.
     pub by: Option<String>,
     /// The error that prevented delivery, or the reason that `by` gave for its decision.
@@ -81,6 +95,16 @@ pub struct TracedEvent {
 impl TracedEvent {
     pub(super) fn new(id: &str, table: Option<&str>) -> Self {
         Self { id: id.to_owned(), table: table.map(str::to_owned), ..Self::default() }
+    }
+
+    /// Returns the event of `row`, without a state.
+    pub(super) fn of_row(row: &OutboxRow) -> Self {
+        Self::new(&row.id, Some(&row.table.name.to_string())).with_row(row)
+    }
+
+    pub(super) fn with_row(self, row: &OutboxRow) -> Self {
+        let has_other_tables = row.state.registry.tables.len() > 1;
+        Self { created_at: row.created_at, has_row: true, has_other_tables, ..self }
     }
 
     /// Describes an event in a schedule table. After an error, its move to the outbox is retried
@@ -136,43 +160,34 @@ impl TracedEvent {
         }
     }
 
-    /// Describes the event by the outcome in its receipt.
-    pub(super) fn with_receipt(self, Receipt { disposition, at, record, .. }: Receipt) -> Self {
-        let Disposition { outcome, sink, destination, by, reason, .. } = disposition;
-        // `record` is the partition and offset, which only Kafka reports.
-        let to_destination = match (&destination, record) {
-            (Some(topic), Some(record)) => {
-                format!(
-                    " to topic `{topic}`, partition {}, offset {}",
-                    record.partition, record.offset
-                )
-            }
-            (Some(name), None) if name.is_empty() => " to the default exchange".to_owned(),
-            (Some(name), None) => format!(" to `{name}`"),
-            (None, _) => String::new(),
-        };
-        let via = sink.as_ref().map_or_default(|name| format!(", through sink `{name}`"));
-        let (state, verb) = match outcome {
-            FinalOutcome::Delivered => (EventState::Delivered, "delivered"),
-            FinalOutcome::DeadLettered => (EventState::DeadLettered, "dead-lettered"),
-            FinalOutcome::Dropped => (EventState::Dropped, "dropped"),
-            FinalOutcome::Skipped => (EventState::Skipped, "skipped"),
-            FinalOutcome::Accepted => (EventState::Accepted, "accepted as undelivered"),
-        };
-
+    /// Describes the event by its receipts. Returns `None` if it has none.
+    pub(super) fn with_history(self, history: &History) -> Option<Self> {
+        let deciding = history.deciding()?;
+        let Outcome { state, summary, at, is_resend, sink, destination, partition, offset } =
+            Outcome::of(deciding);
         let next_step = if state == EventState::Delivered { None } else { self.resend_step() };
-        let event = Self {
+        Some(Self {
+            state,
+            summary,
             next_step,
-            at: Some(at),
+            at,
             sink,
             destination,
-            partition: record.map(|it| it.partition),
-            offset: record.map(|it| it.offset),
-            by,
-            reason,
+            partition,
+            offset,
+            is_resend,
+            other_outcomes: history.outcomes_except(Some(deciding)),
+            by: deciding.disposition.by.clone(),
+            reason: deciding.disposition.reason.clone(),
             ..self
-        };
-        event.with_state(state, &format!("{verb}{to_destination}{via}"))
+        })
+    }
+
+    /// Adds the outcomes in `history` to an event from `pgoutbox.parked`, except the receipt of the
+    /// skip or dead letter that its state already describes.
+    pub(super) fn with_other_outcomes(self, history: &History) -> Self {
+        let own_receipt = history.deciding().filter(|it| Outcome::of(it).state == self.state);
+        Self { other_outcomes: history.outcomes_except(own_receipt), ..self }
     }
 
     /// Describes an event that is in flight or not read yet.
@@ -296,8 +311,14 @@ impl TracedEvent {
 
     /// Sets the state, and builds the summary from `description` and the fields `by` and `reason`.
     fn with_state(self, state: EventState, description: &str) -> Self {
-        let by = self.by.as_ref().map_or_default(|by| format!(" by {by}"));
-        let reason = self.reason.as_ref().map_or_default(|reason| format!(": {reason}"));
-        Self { state, summary: format!("{description}{by}{reason}"), ..self }
+        let summary = summarize(description, self.by.as_deref(), self.reason.as_deref());
+        Self { state, summary, ..self }
     }
+}
+
+/// Appends to `description` who has decided the event's state, and why.
+pub(super) fn summarize(description: &str, by: Option<&str>, reason: Option<&str>) -> String {
+    let by = by.map_or_default(|by| format!(" by {by}"));
+    let reason = reason.map_or_default(|reason| format!(": {reason}"));
+    format!("{description}{by}{reason}")
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
-use super::TraceSelection;
+use super::{MAX_ROWS, TraceSelection};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::time_micros;
 use crate::postgres::client::{Limits, SqlSession};
@@ -23,9 +23,6 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::ParkedFilter;
 use crate::relay::receipt::ReceiptKey;
 use crate::routing::Router;
-
-/// The maximum number of rows that are traced per table. The newest rows are chosen.
-const MAX_ROWS: usize = 20;
 
 /// The SQLSTATE class "data exception", which the server returns for an ID that is invalid for the
 /// column's type.
@@ -46,6 +43,13 @@ pub(super) struct OutboxRow {
     /// and is not exempt.
     pub(super) needs_receipt: bool,
     xmin: Option<u32>,
+}
+
+#[derive(Default)]
+pub(super) struct FoundRows {
+    pub(super) rows: Vec<OutboxRow>,
+    /// The tables that have older matching rows than those in `rows`.
+    pub(super) truncated_tables: BTreeSet<String>,
 }
 
 impl OutboxRow {
@@ -83,17 +87,17 @@ pub(super) async fn normalize_id(
     Ok(found)
 }
 
-/// Returns the rows that `target` selects in the tables that `table_filter` includes, each table's
-/// in insertion order. `views` holds the stored state and the table descriptions of each of the
-/// `shards`, in the same order.
+/// Returns the newest rows that `target` selects in the tables that `table_filter` includes, each
+/// table's in insertion order. `views` holds the stored state and the table descriptions of each of
+/// the `shards`, in the same order.
 pub(super) async fn find(
     session: &SqlSession,
     shards: &[Config<PostgresConfig>],
     views: &[RelayView],
     target: &TraceSelection,
     table_filter: &ParkedFilter,
-) -> Result<Vec<OutboxRow>, Failure> {
-    let mut rows = Vec::new();
+) -> Result<FoundRows, Failure> {
+    let mut found = FoundRows::default();
     for (config, RelayView { state, catalog, .. }) in shards.iter().zip(views) {
         let queries: Vec<_> = match target {
             TraceSelection::Id(id) => {
@@ -132,21 +136,26 @@ pub(super) async fn find(
             }
         };
         for (table, condition) in queries {
-            if table_filter.includes_table(&table.name.schema, &table.name.table) {
-                rows.extend(read_newest_rows(session, &table, state, &condition).await?);
+            if !table_filter.includes_table(&table.name.schema, &table.name.table) {
+                continue;
             }
+            let mut rows = read_newest_rows(session, &table, state, &condition).await?;
+            // Every shard's query can find the same row, so keep only the result of the shard that
+            // owns it. For an unsharded relay, also keep the rows that its row filter excludes, so
+            // that they can be reported as excluded.
+            rows.retain(|row| row.is_event || shards.len() == 1);
+            if rows.len() > MAX_ROWS {
+                rows.remove(0);
+                found.truncated_tables.insert(table.name.to_string());
+            }
+            found.rows.extend(rows);
         }
     }
-
-    // Every shard's query can find the same row, so keep only the result of the shard that owns it.
-    // For an unsharded relay, also keep the rows that its row filter excludes, so that they can
-    // be reported as excluded.
-    rows.retain(|row| row.is_event || shards.len() == 1);
-    Ok(rows)
+    Ok(found)
 }
 
 /// Reads the newest rows that match `condition`, a whole `WHERE` clause, and returns them oldest
-/// first.
+/// first. It reads one more than [`MAX_ROWS`], which shows whether that limit omits any.
 async fn read_newest_rows(
     session: &SqlSession,
     table: &Arc<Table>,
@@ -164,7 +173,7 @@ async fn read_newest_rows(
     // server filter before it sorts.
     let sql = format!(
         "SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
-         ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
+         ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS} + 1",
         escape_identifier(&table.id_column),
         created.as_deref().unwrap_or("NULL"),
         state.row_filter_sql(table),

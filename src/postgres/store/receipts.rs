@@ -28,7 +28,7 @@
 //! | `write` | Inserts batches of receipts (`insert`), and deletes old ones (`expire`) |
 //! | `read` | Scans the receipts |
 //! | `attribution` | Decides which receipts can belong to an outbox table, despite renames and restores |
-//! | `latest` | Finds the latest receipt of a few events, each of which is identified by a `WantedReceipt` |
+//! | `lookup` | Finds the receipts of a few events, each of which is identified by a `WantedReceipt` |
 //! | `offsets` | Finds the latest record of each Kafka partition, with which the sinks notice a loss |
 //! | `sinks` | Finds the sinks to which the relay has delivered lately |
 //! | `findings` | Stores the audit's progress, and a list of at most `MAX_UNACCOUNTED` unaccounted rows |
@@ -42,7 +42,7 @@ pub mod schema;
 mod write;
 mod read;
 mod attribution;
-mod latest;
+mod lookup;
 mod offsets;
 mod sinks;
 mod findings;
@@ -56,7 +56,7 @@ pub use attribution::{KnownTables, SourceIndex};
 pub use copies::CopiedRows;
 pub use discarded::DiscardedReceipts;
 pub use findings::{AuditProgress, AuditStore, MAX_UNACCOUNTED, UnaccountedRow};
-pub use latest::{WantedReceipt, latest_receipts};
+pub use lookup::{WantedReceipt, find_receipts};
 pub use offsets::OffsetScan;
 pub use read::{ReceiptFilter, ReceiptSource};
 pub use sinks::latest_sink_names;

@@ -17,7 +17,7 @@ use crate::outbox::{OutboxEvent, Position};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::{
-    Disposition, EventIdentity, FinalOutcome, ReceiptBatch, ReceiptKey, Receipts,
+    Disposition, EventIdentity, FinalOutcome, ReceiptBatch, ReceiptKey, Receipts, Via,
 };
 use crate::relay::store::StoreJob;
 use crate::routing::{Destination, RouteIndex, RoutedEvent};
@@ -38,6 +38,15 @@ const INITIAL_WRITE_INTERVAL: Duration = Duration::from_millis(20);
 const EARLY_WRITE_RECEIPTS: usize = 5000;
 /// With this many unwritten receipts, the relay stops reading.
 const MAX_PENDING_RECEIPTS: usize = 200_000;
+
+/// How the relay has learned that a broker has an event.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) at: Timestamp,
+    /// Where Kafka stored the event.
+    pub(super) record: Option<RecordOffset>,
+    pub(super) via: Option<Via>,
+}
 
 #[derive(Debug)]
 pub(super) struct Recorder {
@@ -76,16 +85,15 @@ impl Recorder {
     }
 
     /// Adds a receipt for an event, or its dead letter, that a broker has acknowledged. `created`
-    /// is the row's creation time, if the caller knows it. `cluster` and `record` say where
-    /// Kafka stored the event.
+    /// is the row's creation time, if the caller knows it. `cluster` is the Kafka cluster
+    /// that has the event.
     pub(super) fn add_acknowledged(
         &mut self,
         event: &RoutedEvent,
         created: Option<Timestamp>,
         sink: &str,
         cluster: Option<&ClusterIdentity>,
-        record: Option<RecordOffset>,
-        acknowledged_at: Timestamp,
+        arrival: Arrival,
     ) {
         if !self.is_enabled {
             return;
@@ -100,6 +108,7 @@ impl Recorder {
             RouteIndex::DEAD_LETTER => FinalOutcome::DeadLettered,
             _ => FinalOutcome::Delivered,
         };
+        disposition.via = arrival.via;
         sink.clone_into(disposition.sink.get_or_insert_default());
         str::clone_into(name, disposition.destination.get_or_insert_default());
         if disposition.cluster.as_ref() != cluster {
@@ -108,7 +117,7 @@ impl Recorder {
 
         let created = created.or_else(|| event.event.receipt_time());
         let identity = EventIdentity { shape: &event.event.shape, id: &event.id, created };
-        self.pending.add_event(identity, disposition, acknowledged_at, record);
+        self.pending.add_event(identity, disposition, arrival.at, arrival.record);
     }
 
     /// Adds a receipt for an event that will not be delivered. `disposition` is called only if

@@ -9,11 +9,12 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use percent_encoding::percent_decode_str;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::EndpointState;
+use super::forward::send_to_active_instance;
 use super::operator::{RequestError, error_response, json_response, status_code_for};
-use crate::admin::trace::{TraceSelection, TracedEvent, trace};
+use crate::admin::trace::{Trace, TraceSelection, trace};
 use crate::primitives::advice::TRACE;
 use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
@@ -26,18 +27,17 @@ pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long to wait for the relay to report which events it has in memory.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a standby may spend on asking the active instance, for all events together.
+const FORWARDING_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn respond(request: &Parts, endpoint: &EndpointState) -> Response<Full<Bytes>> {
     match trace_events(request, endpoint).await {
-        Ok(events) => json_response(StatusCode::OK, &serde_json::json!({"events": events})),
+        Ok(traced) => json_response(StatusCode::OK, &traced),
         Err(error) => error_response(&error),
     }
 }
 
-async fn trace_events(
-    request: &Parts,
-    endpoint: &EndpointState,
-) -> Result<Vec<TracedEvent>, RequestError> {
+async fn trace_events(request: &Parts, endpoint: &EndpointState) -> Result<Trace, RequestError> {
     let status = &endpoint.status.borrow().clone();
     let with_status_code = |failure: Failure| (status_code_for(&failure), failure);
     let Some(config) = status.config.postgres() else {
@@ -55,14 +55,19 @@ async fn trace_events(
         }
     };
 
-    // This asks the relay for the matching events in its memory. It gives `None` if the relay is
-    // inactive or fails to answer.
+    // This asks the active instance for the matching events in its memory. It gives `None` if there
+    // is no such instance, or it fails to answer.
+    let forwarding_deadline = Instant::now() + FORWARDING_TIMEOUT;
     let locate_in_memory = |filter| async move {
-        if !status.instances.ownership().is_owner() {
+        let deadline = if status.instances.ownership().is_owner() {
+            Instant::now() + RELAY_TIMEOUT
+        } else if status.instances.roster().active().is_some() {
+            forwarding_deadline
+        } else {
             return None;
-        }
-        let answer = status.requests.send_request(ParkedRequest::Locate(filter));
-        timeout(RELAY_TIMEOUT, answer).await.ok()?.ok()
+        };
+        let answer = Box::pin(send_to_active_instance(status, ParkedRequest::Locate(filter)));
+        timeout_at(deadline, answer).await.ok()?.ok()
     };
 
     // Lookups run one at a time, because each may scan a table.

@@ -242,13 +242,14 @@ impl ScheduleTable {
         session.has_rows(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await
     }
 
-    /// Returns the first few rows that have `value` in the column for `role`, which is the event ID
-    /// or the aggregate ID.
+    /// Returns the first `max_rows` rows that have `value` in the column for `role`, which is the
+    /// event ID or the aggregate ID.
     pub async fn find(
         &self,
         session: &SqlSession,
         role: Role,
         value: &str,
+        max_rows: usize,
     ) -> Result<Vec<ScheduledRow>, Failure> {
         // Converting the time to JSON and back to text (`#>> '{}'`) formats it as ISO 8601.
         // `concat` turns a NULL into an empty string.
@@ -257,7 +258,7 @@ impl ScheduleTable {
         // The column can have one of several names, which are tried in turn.
         for column in self.candidate_columns(role) {
             let sql = format!(
-                "{select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
+                "{select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT {max_rows}",
                 escape_identifier(column),
                 literal(value)
             );

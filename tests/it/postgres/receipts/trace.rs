@@ -5,11 +5,13 @@ use serde_json::{Value, json};
 
 use super::{Outbox, insert_row_sql};
 use crate::support::{
-    PrivateKafka, Reader, Relay, Server, Settings, Topics, skip_parked, wait_until,
+    PrivateKafka, Reader, Relay, Server, Settings, Topics, run_parked_ok, skip_parked, wait_until,
 };
 
 in_fast_suite!(an_event_is_traced_from_its_insert_to_its_outcome);
 on_postgres!(
+    a_revived_event_is_traced_with_its_skip,
+    a_key_is_traced_with_its_blocking_event_although_its_rows_are_deleted,
     a_kafka_event_is_traced_in_flight_and_read_back,
     wait_covers_a_polled_row_without_a_transaction_id,
     shards_are_awaited_and_audited_as_one_relay
@@ -76,6 +78,34 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
             &["no delivery of it is recorded since"],
         );
     }
+}
+
+async fn a_revived_event_is_traced_with_its_skip(server: Server) {
+    let outbox = Outbox::initialized(server).await;
+    let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.insert(1, "unrouted", "a").await;
+    outbox.assert_exit_and_output("wait", 1, &["parked"]);
+    skip_parked(&outbox.settings, &["1"]);
+    let event = &outbox.command_json("trace 1")["events"][0];
+    assert_eq!(json!([event["state"], event["other_outcomes"]]), json!(["skipped", []]));
+
+    relay.terminate().await;
+    let with_route = outbox.settings.clone().with("routes", json!([{"sink": "out"}]));
+    let _relay = Relay::streaming(&with_route).await;
+    run_parked_ok(&outbox.settings, &["retry", "--id", "1", "--skipped"]);
+    wait_until("the delivery", async || (outbox.traced_state(1) == "delivered").then_some(()))
+        .await;
+    outbox.assert_exit_and_output("trace 1", 0, &["also", "skipped by", "a test"]);
+}
+
+async fn a_key_is_traced_with_its_blocking_event_although_its_rows_are_deleted(server: Server) {
+    let outbox = Outbox::initialized(server).await;
+    let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+    outbox.insert(1, "unrouted", "a").await;
+    outbox.assert_exit_and_output("wait", 1, &["parked"]);
+    outbox.run_sql("DELETE FROM outbox").await;
+
+    outbox.assert_exit_and_output("trace --key a", 0, &["1 in public.outbox (no row)", "parked"]);
 }
 
 async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {

@@ -41,6 +41,9 @@ async fn a_found_event_gets_a_receipt_that_trace_and_verify_accept(server: Serve
         json!([fixture.topics.name("order"), 0, 1, "a"]),
         "{event:#}"
     );
+    // Only the time of the lookup is known, which is not that of the delivery.
+    assert!(event["at"].is_null(), "{event:#}");
+    assert!(event["summary"].as_str().unwrap().contains("found it there at"), "{event:#}");
 
     record_all_rows_as_processed(&fixture.database).await;
     let (has_passed, report) = verify(&fixture.settings, &[]);

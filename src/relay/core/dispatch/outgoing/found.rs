@@ -1,6 +1,6 @@
 //! Asks the sink whether its broker already has an event, and settles the events that it finds.
 //!
-//! A found event gets an ordinary receipt, but is no acknowledgement: it does not show that the
+//! A found event gets a delivery receipt, but is no acknowledgement: it does not show that the
 //! broker accepts events now, or that the event is the latest record of its key. It therefore ends
 //! no slow start, resets no count of failures, completes no resent key, and has no latency or span.
 
@@ -11,8 +11,9 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::dispatch::lookups::Lookups;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::Delivery;
-use crate::relay::core::recorder::Recorder;
+use crate::relay::core::recorder::{Arrival, Recorder};
 use crate::relay::core::unsettled::Unsettled;
+use crate::relay::receipt::Via;
 use crate::sink::Lookup;
 
 impl SinkDispatcher {
@@ -42,8 +43,8 @@ impl SinkDispatcher {
         for (Delivery { event: unsettled, lane, .. }, record) in self.found.drain(..) {
             let Unsettled { origin, place, event, .. } = unsettled;
             let created = event.event.created_at_micros().map(Timestamp::from_micros);
-            let cluster = self.sink.cluster();
-            receipts.add_acknowledged(&event, created, &self.name, cluster, Some(record), now.wall);
+            let arrival = Arrival { at: now.wall, record: Some(record), via: Some(Via::Lookup) };
+            receipts.add_acknowledged(&event, created, &self.name, self.sink.cluster(), arrival);
             outcomes.settled.push((origin, place));
             self.metrics.found.inc();
             lookups.found_count += 1;

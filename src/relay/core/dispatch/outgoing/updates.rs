@@ -32,8 +32,9 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::dispatch::returned;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::Delivery;
-use crate::relay::core::recorder::{Recorder, dropped_by};
+use crate::relay::core::recorder::{Arrival, Recorder, dropped_by};
 use crate::relay::core::unsettled::{Origin, Unsettled};
+use crate::relay::receipt::Via;
 use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, SinkUpdate};
 
@@ -268,14 +269,9 @@ impl SinkDispatcher {
         // This is the creation time that the outbox row states, if any, as opposed to its commit
         // time.
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
-        receipts.add_acknowledged(
-            &event,
-            created,
-            &self.name,
-            self.sink.cluster(),
-            record,
-            now.wall,
-        );
+        let via = origin.ticket().is_some().then_some(Via::Resend);
+        let arrival = Arrival { at: now.wall, record, via };
+        receipts.add_acknowledged(&event, created, &self.name, self.sink.cluster(), arrival);
         self.metrics.delivered.inc();
         // A resent event was committed long ago, so the time since its commit is not a latency.
         if !matches!(origin, Origin::Resent { .. }) {

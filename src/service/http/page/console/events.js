@@ -4,10 +4,10 @@ import { ask, describeError } from "./api.js";
 import { find, make, patch } from "./dom.js";
 import { fixBlock } from "./fix.js";
 import { clock, dateAndTime, destinationLabel } from "./format.js";
-import { mark, note, prose, table, tonedRow } from "./render.js";
+import { mark, note, prose, sentence, table, tonedRow } from "./render.js";
 import { waitingCount } from "./summary.js";
 
-/** @import { Page, SampledEvent, Tone, TracedEvent } from "./types.js" */
+/** @import { Page, SampledEvent, Tone, Trace, TracedEvent } from "./types.js" */
 
 const MAX_EVENTS = 200;
 
@@ -29,6 +29,8 @@ const outcome = /** @type {HTMLSelectElement} */ (find("#outcome"));
 let latest = [];
 /** @type {SampledEvent[] | null} */
 let frozen = null;
+/** @type {object | null} Identifies the trace whose answer the page awaits. */
+let awaitedTrace = null;
 
 filter.oninput = () => displayTrace([]);
 outcome.onchange = displayList;
@@ -39,7 +41,7 @@ find("#pause").onclick = () => {
 };
 find("#search").onsubmit = (event) => {
   event.preventDefault();
-  if (filter.value.trim() && !find("#trace").hidden) trace(filter.value.trim());
+  if (filter.value && !find("#trace").hidden && !awaitedTrace) trace(filter.value);
 };
 
 /** @param {Page} page */
@@ -85,22 +87,32 @@ function eventRow(event) {
  * @param {string} text
  */
 async function trace(text) {
-  /** @type {(parameter: string) => Promise<{events: TracedEvent[]}>} */
+  /** @type {(parameter: string) => Promise<Trace>} */
   const lookUp = (parameter) => ask(`trace?${parameter}=${encodeURIComponent(text)}`);
+  const thisTrace = {};
+  displayTrace([tonedRow("plain", "Searching the database…")], thisTrace);
+
   let rows;
   try {
-    const { events: byId } = await lookUp("id");
-    const isUnknownId = byId.every((event) => event.table === null && event.state === "unknown");
-    const byKey = isUnknownId ? (await lookUp("key")).events : [];
-    rows = (byKey.length ? byKey : byId).map(tracedRow);
+    const byId = await lookUp("id");
+    const isUnknownId = byId.events.every((event) => event.table === null && event.state === "unknown");
+    const byKey = isUnknownId ? await lookUp("key") : null;
+    const { events, omissions } = byKey?.events.length ? byKey : byId;
+    rows = [...omissions.map((omission) => tonedRow("plain", ...sentence(omission))), ...events.map(tracedRow)];
   } catch (error) {
     rows = [tonedRow("bad", ...prose(describeError(error)))];
   }
-  if (text === filter.value.trim()) displayTrace(rows);
+  if (awaitedTrace === thisTrace) displayTrace(rows);
 }
 
-/** @param {HTMLElement[]} rows */
-function displayTrace(rows) {
+/**
+ * @param {HTMLElement[]} rows
+ * @param {object | null} [awaited] The trace whose answer will replace these rows.
+ */
+function displayTrace(rows, awaited = null) {
+  awaitedTrace = awaited;
+  // Unlike `disabled`, this leaves the keyboard focus on the button.
+  find("#trace").ariaDisabled = String(awaited !== null);
   patch(find("#traced"), rows);
   displayList();
 }
@@ -114,5 +126,6 @@ function tracedRow(event, index) {
   return tonedRow(TRACE_TONES[event.state] ?? "plain",
     make("p", {}, make("code", {}, event.id), " ", ...prose(event.summary)),
     note(facts.filter(Boolean).join(", ")),
+    ...event.other_outcomes.map(({ at, summary }) => note(at ? `Also, on ${dateAndTime(at)}: ` : "Also: ", ...prose(summary))),
     event.next_step ? fixBlock(event.next_step, `trace ${index}`) : null);
 }

@@ -1,5 +1,8 @@
-//! Finds the latest receipt of each of a few events, in one backward scan that ends once every
-//! event has one.
+//! Finds the receipts of a few events, in one backward scan.
+//!
+//! A scan of all receipts can take minutes, so it ends early. For each event, it continues until it
+//! has found an outcome that is not a resend, and then back to the event's creation. If that time
+//! is unknown, the write of that outcome stands in for it.
 
 use std::time::Duration;
 
@@ -12,7 +15,11 @@ use super::write::time_literal;
 use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Receipt, ReceiptBatch, ReceiptKey};
+use crate::relay::receipt::{Receipt, ReceiptBatch, ReceiptKey, Via};
+
+/// How far the scan continues beyond an event's creation time, because the application's clock may
+/// be ahead of the server's.
+const LOOKBACK_MICROS: i64 = 10 * 60 * 1_000_000;
 
 /// An event whose receipt is being searched for.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +37,17 @@ pub struct WantedReceipt {
 struct StoredBatch {
     position: ScanPosition,
     xmin: u32,
+    oldest_created: Option<Timestamp>,
     batch: ReceiptBatch,
+}
+
+/// The progress of the scan for one event.
+struct Search {
+    wanted: WantedReceipt,
+    found: Vec<(ScanPosition, Receipt)>,
+    /// The batches that were written before this time need not be read. It is `None` while any
+    /// batch may matter.
+    written_from: Option<Timestamp>,
 }
 
 impl WantedReceipt {
@@ -56,58 +73,75 @@ impl WantedReceipt {
     }
 }
 
-/// Returns the latest receipt among `sources` for each of `wanted`, in the same order, or `None`
-/// where there is none.
-pub async fn latest_receipts(
+impl Search {
+    /// Whether a batch before `cursor` may matter.
+    fn continues_before(&self, cursor: Option<ScanPosition>) -> bool {
+        match (self.written_from, cursor) {
+            (Some(written_from), Some((written_at, _))) => written_from <= written_at,
+            _ => true,
+        }
+    }
+
+    /// Keeps `receipt`, which is one of `stored`, if it belongs to the event.
+    fn consider(&mut self, receipt: &Receipt, stored: &StoredBatch) {
+        if !self.wanted.matches(receipt.key, stored.xmin) {
+            return;
+        }
+        self.found.push((stored.position, receipt.clone()));
+
+        if self.written_from.is_none() && receipt.disposition.via != Some(Via::Resend) {
+            let (written_at, _) = stored.position;
+            let created = self.wanted.created.or(stored.oldest_created).unwrap_or(written_at);
+            self.written_from = Some(created.min(written_at).plus_micros(-LOOKBACK_MICROS));
+        }
+    }
+
+    fn into_receipts(mut self) -> Vec<Receipt> {
+        // The sort is stable, so the receipts of one batch keep their order.
+        self.found.sort_by_key(|(position, _)| *position);
+        self.found.into_iter().map(|(_, receipt)| receipt).collect()
+    }
+}
+
+/// Returns the receipts among `sources` for each of `wanted`, in the same order. Those of one event
+/// are ordered by their writes, oldest first.
+pub async fn find_receipts(
     session: &SqlSession,
     sources: &[ReceiptSource],
     wanted: &[WantedReceipt],
-) -> Result<Vec<Option<Receipt>>, Failure> {
-    let mut latest: Vec<Option<(ScanPosition, Receipt)>> = vec![None; wanted.len()];
+) -> Result<Vec<Vec<Receipt>>, Failure> {
+    let mut searches = Vec::new();
+    for &wanted in wanted {
+        searches.push(Search { wanted, found: Vec::new(), written_from: None });
+    }
+
     for source in sources {
         // The position of the last batch that was read. The unread batches are older.
         let mut cursor: Option<ScanPosition> = None;
         loop {
-            // An event is unresolved while an unread batch could have a later receipt than the one
-            // found so far.
-            let is_unresolved = |found_at: Option<ScanPosition>| match (found_at, cursor) {
-                (Some(found_at), Some(cursor)) => found_at < cursor,
-                _ => true,
-            };
-            let found_positions =
-                latest.iter().map(|found| found.as_ref().map(|(position, _)| *position));
-            let (unresolved, found_positions): (Vec<WantedReceipt>, Vec<_>) = wanted
+            let (unfinished, bounds): (Vec<WantedReceipt>, Vec<Option<Timestamp>>) = searches
                 .iter()
-                .copied()
-                .zip(found_positions)
-                .filter(|(_, found_at)| is_unresolved(*found_at))
+                .filter(|search| search.continues_before(cursor))
+                .map(|search| (search.wanted, search.written_from))
                 .unzip();
-
-            // The source is finished once no event is unresolved. Otherwise, only a batch after the
-            // receipts found so far can improve on them, so the scan need not go back
-            // beyond the oldest of those. If some event has no receipt yet, `oldest_found` is
-            // `None`, because that sorts first, and the scan has no lower bound.
-            let Some(oldest_found) = found_positions.into_iter().min() else { break };
-            let written_from = oldest_found.map(|(time, _)| time);
-            let Some(StoredBatch { position, xmin, batch }) =
-                next_candidate(session, source, &unresolved, written_from, cursor).await?
+            // The source is finished once every search is. If one has no bound yet, neither has the
+            // scan, because `None` sorts first.
+            let Some(written_from) = bounds.into_iter().min() else { break };
+            let Some(stored) =
+                next_candidate(session, source, &unfinished, written_from, cursor).await?
             else {
                 break;
             };
 
-            for receipt in batch.receipts() {
-                for (wanted, latest) in wanted.iter().zip(&mut latest) {
-                    if wanted.matches(receipt.key, xmin)
-                        && latest.as_ref().is_none_or(|(found_at, _)| *found_at <= position)
-                    {
-                        *latest = Some((position, receipt.clone()));
-                    }
+            for receipt in stored.batch.receipts() {
+                for search in &mut searches {
+                    search.consider(&receipt, &stored);
                 }
             }
-            cursor = Some(position);
+            cursor = Some(stored.position);
         }
     }
-    Ok(latest.into_iter().map(|found| found.map(|(_, receipt)| receipt)).collect())
+    Ok(searches.into_iter().map(Search::into_receipts).collect())
 }
 
 /// Reads the newest batch of `source` that may have one of the `wanted` receipts. If the bounds are
@@ -165,11 +199,12 @@ async fn next_candidate(
         .with(QuerySetting::NoParallelWorkers)
         .with_statement(Duration::from_secs(10 * 60));
     let sql = format!(
-        "SELECT {}, number, {}, xmin, encode(outcomes, 'base64'), encode(details, 'base64'), encode(keys, 'base64')
+        "SELECT {}, number, {}, xmin, encode(outcomes, 'base64'), encode(details, 'base64'), encode(keys, 'base64'), {}
          FROM pgoutbox.receipts WHERE {} AND {is_earlier} AND {spans_a_time} AND ({})
          ORDER BY written_at DESC, number DESC LIMIT 1",
         epoch_micros_sql("written_at"),
         epoch_micros_sql("settled_from"),
+        epoch_micros_sql("oldest_created"),
         source.condition(ReceiptFilter { written: (written_from, written_until), created }),
         wanted.iter().map(WantedReceipt::candidate_batches_sql).collect::<Vec<_>>().join(" OR ")
     );
@@ -179,14 +214,15 @@ async fn next_candidate(
     rows.first().map(|row| parse_batch(row).ok_or_else(invalid)).transpose()
 }
 
-/// Parses the columns `written_at`, `number`, `settled_from`, `xmin`, `outcomes`, `details` and
-/// `keys`, in that order.
+/// Parses the columns `written_at`, `number`, `settled_from`, `xmin`, `outcomes`, `details`, `keys`
+/// and `oldest_created`, in that order.
 fn parse_batch(row: &SimpleQueryRow) -> Option<StoredBatch> {
     let number = |column: usize| row.get(column)?.parse::<i64>().ok();
     let bytes = |column: usize| BASE64_STANDARD.decode(row.get(column)?.replace('\n', "")).ok();
     Some(StoredBatch {
         position: (Timestamp::from_micros(number(0)?), number(1)?),
         xmin: number(3)?.try_into().ok()?,
+        oldest_created: number(7).map(Timestamp::from_micros),
         batch: ReceiptBatch {
             settled_from: Timestamp::from_micros(number(2)?),
             // This is the column `outcomes`.
