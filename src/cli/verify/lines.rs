@@ -62,7 +62,7 @@ pub(super) fn format_report(report: &VerifyReport) -> Vec<StatusLine> {
     }
 
     let duplicates_text = format!(
-        "{} (normal after a restart; consumers should deduplicate by ID)",
+        "{} (delivery is at least once, so consumers should deduplicate by ID)",
         counted(copies.count, "record")
     );
     push_deviation(&mut lines, "duplicates", copies, "none", Tone::Plain, duplicates_text);
