@@ -59,7 +59,9 @@ fn status() -> StatusSnapshot {
 
     let status = json!({
         "state": "streaming",
-        "active": {"attention": attention, "parked": {"obstacles": [{}]}, "paused": [{}]},
+        "active": {
+            "alerts": [{}], "attention": attention, "parked": {"obstacles": [{}]}, "paused": [{}],
+        },
         "attention": attention,
         "blocked_by": {"failed_event": ""},
         "database_fingerprint": "",

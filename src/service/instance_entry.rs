@@ -1,10 +1,10 @@
 //! Keeps this instance's entry up to date for the other instances. The entry has the relay's state
-//! and, for the active instance, a report of its problems, parked events and pauses.
+//! and, for the active instance, a report of its problems, alerts, waiting events and pauses.
 //!
 //! Every change of the entry is a write to the database. So a report is replaced immediately only
-//! if its state, its list of what needs attention, its obstacles or its pauses have changed. If
-//! only its counts have changed, it is replaced at most once per `monitor.interval`. A change of an
-//! age or of an error's wording never replaces it.
+//! if its state, its list of what needs attention, its alerts, its obstacles or its pauses have
+//! changed. If only its counts have changed, it is replaced at most once per `monitor.interval`. A
+//! change of an age or of an error's wording never replaces it.
 
 use std::time::Duration;
 
@@ -16,15 +16,26 @@ use super::status::{ActiveStatus, Audience, Status};
 use crate::primitives::sabotage;
 use crate::relay::instances::InstanceState;
 
-/// Starts a task that updates this instance's entry whenever the relay publishes its status, until
-/// the returned set is dropped.
+/// Starts a task that updates this instance's entry whenever the relay publishes its status or the
+/// alerts are evaluated, until the returned set is dropped.
 pub(super) fn spawn(status: Status) -> JoinSet<()> {
     let mut task = JoinSet::new();
     task.spawn(async move {
         let mut published = None;
         let mut relay = status.relay.clone();
         relay.mark_changed();
-        while relay.changed().await.is_ok() {
+        let mut alerts = status.alerts.subscribe();
+        loop {
+            // An idle relay publishes nothing. The evaluations continue, so a count that came too
+            // soon after the previous one is still reported.
+            let change = tokio::select! {
+                change = relay.changed() => change,
+                change = alerts.changed() => change,
+            };
+            if change.is_err() {
+                return;
+            }
+
             let instances = &status.instances;
             // Only the active instance has a report, and only other instances read it.
             let has_readers =
@@ -65,10 +76,10 @@ impl PublishedReport {
     }
 }
 
-/// Extracts the state, what needs attention, the obstacles and the pauses, without any count or
-/// message.
+/// Extracts the state, the alerts, what needs attention, the obstacles and the pauses, without any
+/// count or message.
 fn causes(report: &ActiveStatus) -> Vec<Value> {
-    let mut parts = vec![json!(report.state)];
+    let mut parts = vec![json!(report.state), json!(report.alerts)];
     for entry in &report.attention {
         parts.push(json!([entry.kind, entry.subject, entry.origin, entry.severity, entry.alerts]));
     }
@@ -86,11 +97,13 @@ fn causes(report: &ActiveStatus) -> Vec<Value> {
     parts
 }
 
-/// Extracts the counts, and the ID of each obstacle's oldest event. It omits the values that change
+/// Extracts the counts, and the ID of each obstacle's event. It omits the values that change
 /// with each failed retry, so that an idle relay writes nothing.
-fn counts(ActiveStatus { parked, paused, attention, .. }: &ActiveStatus) -> Vec<Value> {
+fn counts(report: &ActiveStatus) -> Vec<Value> {
+    let ActiveStatus { parked, paused, attention, .. } = report;
+    let mut parts = vec![json!([report.undelivered_events, report.window_at_limit])];
     // `more_obstacles` counts the obstacles that are not listed.
-    let mut parts = vec![json!([parked.events, parked.dead, parked.more_obstacles])];
+    parts.push(json!([parked.events, parked.dead, parked.more_obstacles]));
     parts.extend(parked.obstacles.iter().map(|it| json!([it.events, it.parked, it.event])));
     parts.extend(paused.iter().map(|pause| json!(pause.events)));
     parts.extend(attention.iter().map(|entry| json!(entry.consequences.len())));
@@ -132,7 +145,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_cause_is_published_at_once_a_count_later_and_a_text_never() {
         let first = report("denied", 1, "after 3 ms");
+        let with_backlog = ActiveStatus { undelivered_events: Some(70), ..first.clone() };
         for (current, elapsed, is_replaced) in [
+            (with_backlog.clone(), Duration::ZERO, false),
+            (with_backlog, INTERVAL, true),
             (report("missing", 1, "after 3 ms"), Duration::ZERO, true),
             (report("denied", 2, "after 3 ms"), Duration::ZERO, false),
             (report("denied", 2, "after 3 ms"), INTERVAL, true),

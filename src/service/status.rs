@@ -74,7 +74,7 @@ use crate::relay::status::liveness::Liveness;
 use crate::relay::status::state::{RelayStatus, State};
 
 pub use crate::relay::status::journal::Tone;
-pub use alert_status::{AlertStatus, FailingReceiver, FailingReceivers};
+pub use alert_status::{AlertStatus, FailingReceiver, FailingReceivers, FiringAlert};
 pub use attention::{Attention, Consequence, MAX_LISTED_GAPS, Section, list_attention};
 pub use audience::Audience;
 pub use explanation::Explanation;

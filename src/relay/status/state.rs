@@ -250,9 +250,15 @@ impl RelayStatus {
         self.received.distance_from(self.confirmed)
     }
 
-    /// Events that were read and are still to be delivered: in memory or parked.
+    /// Events that were read and are still to be delivered: in memory or parked. Every total of
+    /// waiting events comes from here.
     pub const fn undelivered(&self) -> u64 {
-        self.window_events + self.parked.events
+        self.only_in_memory() + self.parked.events
+    }
+
+    /// The events in the window, without the parked ones that are loaded for a retry.
+    pub const fn only_in_memory(&self) -> u64 {
+        self.window_events.saturating_sub(self.parked.retrying)
     }
 
     /// Returns why the relay does not stream, or an empty string if it does. A standby names the
@@ -478,6 +484,8 @@ pub struct SinkStatus {
     pub blocked: Vec<BlockedDestination>,
     /// The number of events that the sink has delivered since the process started.
     pub delivered: u64,
+    /// The number of further events that were not sent in that time, because the broker had them.
+    pub found: u64,
     /// Topics whose number of partitions changed within the last ten minutes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changed_topics: Vec<String>,
@@ -600,6 +608,13 @@ mod tests {
         assert_eq!(label(&disk_full, 1), "reconnecting");
         assert_eq!(label(&State::default(), 1), "starting");
         assert_eq!(label(&halted("x", None), 1), "halted");
+    }
+
+    #[test]
+    fn a_parked_event_that_is_being_retried_counts_once() {
+        let parked = ParkedStatus { events: 1600, retrying: 1000, ..ParkedStatus::default() };
+        let status = RelayStatus { window_events: 1018, parked, ..RelayStatus::default() };
+        assert_eq!((status.only_in_memory(), status.undelivered()), (18, 1618));
     }
 
     #[test]

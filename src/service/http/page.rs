@@ -17,11 +17,11 @@ use crate::relay::pause::PausedSink;
 use crate::relay::status::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
 use crate::relay::status::state::{MergedObstacle, ObstacleStatus, RelayStatus, SinkStatus};
 use crate::service::status::{
-    ActiveStatus, AlertStatus, Attention, Audience, GapSummary, Headline, InstanceStatus,
+    ActiveStatus, Attention, Audience, FiringAlert, GapSummary, Headline, InstanceStatus,
     MAX_LISTED_GAPS, Problem, RankedGaps, StatusLine, WalUsage, status_lines,
 };
 
-/// The response body of `/page.json`. Its parked events and pauses are the active instance's.
+/// The response body of `/page.json`. Its waiting events and pauses are the active instance's.
 #[derive(Serialize)]
 struct PageData {
     name: String,
@@ -42,8 +42,8 @@ struct PageData {
     problems: Vec<Problem>,
     /// The problems and whatever else needs attention, with each failure stated once.
     attention: Vec<Attention>,
-    /// The alerts that are firing.
-    alerts: Vec<AlertStatus>,
+    /// The alerts that are firing, on this instance or on the active one.
+    alerts: Vec<FiringAlert>,
     backfill: Option<BackfillProgress>,
     /// This relay's index, if there are several shards.
     shard: Option<u32>,
@@ -51,10 +51,9 @@ struct PageData {
     shards: Option<SetStatus>,
     /// The lines that `pgoutbox status` prints.
     lines: Vec<StatusLine>,
-    unsettled_events: u64,
     /// The number of events that were read and are still to be delivered, whether in memory or
-    /// parked.
-    undelivered_events: u64,
+    /// parked. It is `None` if it is unknown.
+    undelivered_events: Option<u64>,
     /// Whether more events than those may wait in the source, because the window has no room.
     window_at_limit: bool,
     /// The number of dead letters that are stored with the parked events.
@@ -107,7 +106,7 @@ struct ParkedCause {
     /// The sink's name, which is empty for events without a route.
     sink: String,
     fix: String,
-    /// The ID of the oldest affected event.
+    /// The ID of an event for which the failure was seen.
     event: String,
     events: u64,
     /// This is empty if the destination is unknown, or if there are several.
@@ -126,7 +125,7 @@ struct ParkedDestination {
     name: String,
     /// The description of the events, without the error.
     brief: String,
-    /// The ID of the oldest affected event.
+    /// The ID of an event for which the failure was seen.
     event: String,
     events: u64,
     since: Timestamp,
@@ -228,9 +227,9 @@ fn page_data(query: &str, audience: Audience, endpoint: &EndpointState) -> PageD
     PageData {
         headline,
         lines: status_lines(&snapshot, previous_snapshot.as_ref()),
-        unsettled_events: snapshot.relay.window_events,
-        undelivered_events: delivery.undelivered(),
-        window_at_limit: snapshot.relay.window_at_limit,
+        undelivered_events: snapshot.undelivered_events(),
+        window_at_limit: delivery.window_at_limit,
+        alerts: snapshot.firing_alerts(),
         dead_events: parked.dead,
         source: SourceFigures::of(&status.config, &snapshot.monitor),
         topology: Topology::of(&status.config),
@@ -252,7 +251,6 @@ fn page_data(query: &str, audience: Audience, endpoint: &EndpointState) -> PageD
         shards: if is_monitor_failing { None } else { snapshot.monitor.shards },
         problems: snapshot.problems,
         attention: snapshot.attention,
-        alerts: snapshot.alerts,
         sinks: snapshot.relay.sinks,
         paused: delivery.paused,
         instance: snapshot.instance,
@@ -266,13 +264,14 @@ fn page_data(query: &str, audience: Audience, endpoint: &EndpointState) -> PageD
     }
 }
 
-/// Returns this instance's status. If another instance is `active`, the parked events and pauses
-/// come from that instance.
+/// Returns this instance's status. If another instance is `active`, the parked events, the pauses
+/// and `window_at_limit` come from that instance.
 fn with_active_instance(own: &RelayStatus, active: Option<&ActiveStatus>) -> RelayStatus {
     let mut relay = own.clone();
     let Some(active) = active else { return relay };
     relay.parked = active.parked.clone();
     relay.paused = active.paused.clone();
+    relay.window_at_limit = active.window_at_limit;
     relay
 }
 
@@ -282,7 +281,7 @@ const MAX_SUMMARIZED_GAPS: usize = 10;
 const MAX_LISTED_CAUSES: usize = 20;
 
 /// Adds the held and parked events to the `waiting` count in each row of the UI's traffic table,
-/// because a sink stops counting an event once it is rejected. A row describes one destination, or
+/// which omits them even while they are retried. A row describes one destination, or
 /// the total of its sink if it names none.
 fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traffic> {
     for row in &mut rows {

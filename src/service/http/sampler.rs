@@ -26,6 +26,7 @@ struct Totals {
     at: Timestamp,
     /// The number of events that all sinks have delivered.
     delivered: u64,
+    is_standby: bool,
 }
 
 pub(super) async fn sample_after_evaluations(
@@ -71,7 +72,8 @@ impl Totals {
     fn advance(&mut self, status: &Status, snapshot: &StatusSnapshot) -> Option<HourPoint> {
         let at = Timestamp::now();
         let latencies = status.journal.take_latencies();
-        let current = Self { at, delivered: status.metrics.total_delivered() };
+        let delivered = status.metrics.total_delivered();
+        let current = Self { at, delivered, is_standby: snapshot.stands_by() };
         let previous = std::mem::replace(self, current);
         if previous.at == Timestamp::default() {
             return None;
@@ -83,6 +85,7 @@ impl Totals {
             at,
             seconds: at.seconds_since(previous.at),
             delivered: self.delivered - previous.delivered,
+            was_standby: previous.is_standby || self.is_standby,
             // These are the bytes of WAL that the slot retains, that the relay has not confirmed,
             // and that it has not read yet.
             kept: slot.and_then(|slot| slot.retained_wal_bytes),

@@ -41,6 +41,32 @@ pub struct AlertStatus {
     pub condition: Option<Explanation>,
 }
 
+/// What the views show of a firing alert. It has no text from rows, and does not change while the
+/// alert fires, so the active instance can store it in its report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct FiringAlert {
+    pub name: String,
+    pub severity: String,
+    pub metric: String,
+    pub rule: String,
+    pub since: Option<Timestamp>,
+    pub runbook_url: Option<String>,
+}
+
+impl FiringAlert {
+    pub(super) fn of(alert: &AlertStatus) -> Self {
+        Self {
+            name: alert.name.clone(),
+            severity: alert.severity.clone().into_owned(),
+            metric: alert.metric.clone().into_owned(),
+            rule: alert.rule.clone(),
+            since: alert.since,
+            runbook_url: alert.runbook_url.clone(),
+        }
+    }
+}
+
 /// A receiver of alerts whose latest notification has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailingReceiver {

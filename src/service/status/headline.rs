@@ -12,6 +12,7 @@ use crate::relay::status::state::State;
 /// The most important statement about a relay, which the web UI shows at the top.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Headline {
+    /// The state's name, except that a relay which has lost its session is `reconnecting`.
     pub state: &'static str,
     pub tone: Tone,
     pub text: String,
@@ -31,7 +32,7 @@ impl Headline {
             (None, State::Standby { .. }) => (Tone::Good, describe_standby(status), None),
             (None, _) => (Tone::Good, describe_activity(status), None),
         };
-        Self { state: relay.state.name(), tone, text, fix, since: relay.state_since }
+        Self { state: relay.state_label(), tone, text, fix, since: relay.state_since }
     }
 }
 
@@ -91,6 +92,16 @@ impl WalUsage {
 mod tests {
     use super::*;
     use crate::postgres::monitor::SlotStatistics;
+
+    #[test]
+    fn a_relay_that_has_lost_its_session_is_reconnecting() {
+        let mut status = StatusSnapshot::default();
+        assert_eq!(Headline::of(&status).state, "starting");
+
+        status.relay.state = State::Starting { reason: "connection reset".to_owned() };
+        status.relay.reconnects = 1;
+        assert_eq!(Headline::of(&status).state, "reconnecting");
+    }
 
     #[test]
     fn the_limit_with_the_least_headroom_applies() {

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attention, Section, StatusSnapshot};
+use super::{Attention, FiringAlert, Section, StatusSnapshot};
 use crate::relay::instances::{InstanceEntry, InstanceState, MadeWay, Roster};
 use crate::relay::pause::PausedSink;
 use crate::relay::status::state::{ParkedStatus, State};
@@ -112,6 +112,12 @@ impl InstanceStatus {
 pub struct ActiveStatus {
     pub name: String,
     pub state: String,
+    /// The number of events that were read and are still to be delivered. It is `None` in the
+    /// report of release 0.9.0, which has no `alerts` either.
+    pub undelivered_events: Option<u64>,
+    /// Whether more events than those may wait in the source, because the window has no room.
+    pub window_at_limit: bool,
+    pub alerts: Vec<FiringAlert>,
     pub parked: ParkedStatus,
     pub paused: Vec<PausedSink>,
     /// The active instance's problems, the worst first, and then the causes of its parked events.
@@ -131,6 +137,9 @@ impl ActiveStatus {
         Some(Self {
             name: status.instance.clone(),
             state: relay.state.name().to_owned(),
+            undelivered_events: Some(relay.undelivered()),
+            window_at_limit: relay.window_at_limit,
+            alerts: status.alerts.iter().map(FiringAlert::of).collect(),
             parked: relay.parked.clone(),
             paused: relay.paused.clone(),
             attention: entries.take(MAX_REPORTED_ENTRIES).cloned().collect(),
@@ -157,6 +166,33 @@ impl StatusSnapshot {
     /// Returns the active instance's report, unless that is the instance that answers.
     pub fn other_active(&self) -> Option<&ActiveStatus> {
         if self.is_active() { None } else { self.active.as_ref() }
+    }
+
+    /// Whether delivery is another instance's job, so that this one's counters say nothing about
+    /// it.
+    pub fn stands_by(&self) -> bool {
+        self.other_active().is_some() || matches!(self.relay.state, State::Standby { .. })
+    }
+
+    /// Returns the number of events that wait in the active instance, if that is known.
+    pub fn undelivered_events(&self) -> Option<u64> {
+        match &self.active {
+            Some(active) => active.undelivered_events,
+            // Without a session, the events of the last one still wait. But nothing is being read,
+            // so a zero would mean nothing.
+            None => Some(self.relay.undelivered()).filter(|events| *events > 0),
+        }
+    }
+
+    /// Returns the alerts that fire on the active instance or on this one, each once.
+    pub fn firing_alerts(&self) -> Vec<FiringAlert> {
+        let mut alerts = self.other_active().map_or_default(|active| active.alerts.clone());
+        for own in &self.alerts {
+            if !alerts.iter().any(|alert| alert.name == own.name) {
+                alerts.push(FiringAlert::of(own));
+            }
+        }
+        alerts
     }
 
     /// Whether this instance can replace another without making delivery worse. Unlike

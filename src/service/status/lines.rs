@@ -14,7 +14,7 @@ mod short;
 
 use super::pauses::is_total_outage;
 use super::{
-    AlertStatus, Attention, Consequence, MAX_LISTED_GAPS, ProblemKind, RankedGaps, Section,
+    Attention, Consequence, FiringAlert, MAX_LISTED_GAPS, ProblemKind, RankedGaps, Section,
     StatusLine, StatusSnapshot, Tone,
 };
 use crate::postgres::jobs::resend::OpenResend;
@@ -41,17 +41,18 @@ pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) 
     }
     lines.extend(status.attention.iter().filter(|it| is_config_warning(it)).flat_map(entry_lines));
 
-    lines.extend([
-        event_rates_line(status, previous),
-        unsettled_line(status),
-        held_by_line(&status.relay),
-    ]);
+    // A standby reads nothing, so its own counts would suggest that no events flow or wait.
+    if !status.stands_by() {
+        lines.push(event_rates_line(status, previous));
+        lines.push(unsettled_line(status));
+        lines.push(held_by_line(&status.relay));
+    }
     lines.extend(parked::lines(status));
     lines.extend(status.monitor.resend.iter().map(|resend| resend_line(resend, &status.relay)));
     lines.extend(status.monitor.receipts.iter().flat_map(receipt_lines));
     lines.extend(slot::lines(status));
-    lines.extend(status.relay.sinks.iter().flat_map(|sink| sink_lines(&status.relay, sink)));
-    lines.push(alerts_line(&status.alerts));
+    lines.extend(status.relay.sinks.iter().flat_map(|sink| sink_lines(status, sink)));
+    lines.push(alerts_line(status, &status.firing_alerts()));
     lines.extend(last_error_line(&status.relay));
 
     blank_repeated_labels(&mut lines);
@@ -160,7 +161,8 @@ fn section_label(section: Section) -> Option<&'static str> {
     match section {
         Section::Problems | Section::Warnings => None,
         Section::Gaps => Some("gaps"),
-        Section::Parked => Some("parked"),
+        // These events may be held in memory, so `parked` would not be true of all.
+        Section::Parked => Some("waiting"),
     }
 }
 
@@ -269,8 +271,8 @@ fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
 fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
     let StatusSnapshot { relay, monitor, .. } = status;
     let parked = &relay.parked;
-    let has_parked = parked.events > 0 || parked.waiting > 0 || !parked.obstacles.is_empty();
-    if has_parked || !monitor.gaps.is_empty() || relay.publication_gap.is_some() {
+    let has_waiting = relay.undelivered() > 0 || parked.waiting > 0 || !parked.obstacles.is_empty();
+    if has_waiting || !monitor.gaps.is_empty() || relay.publication_gap.is_some() {
         return None;
     }
 
@@ -327,8 +329,9 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
 }
 
 /// Returns one line about the sink, and then one for each of its blocked destinations.
-fn sink_lines(relay: &RelayStatus, sink: &SinkStatus) -> Vec<StatusLine> {
-    let SinkStatus { name, connected, blocked, delivered, open_breakers, .. } = sink;
+fn sink_lines(status: &StatusSnapshot, sink: &SinkStatus) -> Vec<StatusLine> {
+    let relay = &status.relay;
+    let SinkStatus { name, connected, blocked, delivered, found, open_breakers, .. } = sink;
     let (connection, tone) = match (connected, blocked.is_empty()) {
         // The broker of a paused sink is often down for maintenance, which is no cause for alarm.
         (true, _) if relay.is_paused(name) => ("paused, connected", Tone::Plain),
@@ -345,7 +348,12 @@ fn sink_lines(relay: &RelayStatus, sink: &SinkStatus) -> Vec<StatusLine> {
             && open_breakers.iter().any(|breaker| breaker.destination.as_deref() == destination);
         if is_open { "; circuit breaker open" } else { "" }
     };
-    let text = format!("{name}: {connection}, delivered {delivered}{}", breaker_note(None));
+    let counts = match *found {
+        _ if status.stands_by() => String::new(),
+        0 => format!(", delivered {delivered}"),
+        found => format!(", delivered {delivered}, found {found} in Kafka already"),
+    };
+    let text = format!("{name}: {connection}{counts}{}", breaker_note(None));
 
     let mut lines = vec![StatusLine::new("sinks", text).with_tone(tone)];
     for entry in blocked {
@@ -358,13 +366,18 @@ fn sink_lines(relay: &RelayStatus, sink: &SinkStatus) -> Vec<StatusLine> {
     lines
 }
 
-fn alerts_line(alerts: &[AlertStatus]) -> StatusLine {
+fn alerts_line(status: &StatusSnapshot, alerts: &[FiringAlert]) -> StatusLine {
     let names =
         Vec::from_iter(alerts.iter().map(|alert| format!("{} {}", alert.severity, alert.name)));
-    StatusLine::new(
-        "alerts",
-        if names.is_empty() { "none firing".to_owned() } else { names.join(", ") },
-    )
+    let lacks_active_figures = status.stands_by() && status.undelivered_events().is_none();
+    let text = if !names.is_empty() {
+        names.join(", ")
+    } else if lacks_active_figures {
+        "none firing here; those of the active instance are unknown".to_owned()
+    } else {
+        "none firing".to_owned()
+    };
+    StatusLine::new("alerts", text)
 }
 
 /// Describes the last error. Returns `None` if it persists, because it is then shown already.

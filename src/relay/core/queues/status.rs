@@ -32,8 +32,8 @@ const NO_ACTION: &str = "no action is needed; the relay delivers these events au
 struct GroupCounts {
     stored_events: u64,
     held_events: u64,
-    /// The events that are in flight to test whether the destination has recovered.
-    probes_in_flight: u64,
+    /// The events that were held, and that a retry has handed to their sink.
+    released_events: u64,
     keys_with_stored_events: u64,
     deferred_keys: usize,
     is_halted: bool,
@@ -101,6 +101,7 @@ impl Queues {
         let write_failure = if self.is_empty() { None } else { self.write_failure() };
         ParkedStatus {
             events: self.store.parked_events,
+            retrying: self.loaded_count() as u64,
             // The stored dead letters take room in the store, but
             // are not waiting for delivery.
             dead: self.store.dead_events,
@@ -142,9 +143,15 @@ impl Queues {
             }
         }
 
+        // The events of a stored page need no such count, because they remain in the store.
+        for retry in self.retries.all.values() {
+            if matches!(retry.kind, RetryKind::Held { .. }) {
+                by_group.entry(retry.group).or_default().released_events += retry.in_flight as u64;
+            }
+        }
+
         for retry in self.probes() {
             let counts = by_group.entry(retry.group).or_default();
-            counts.probes_in_flight += retry.in_flight as u64;
             // The retry has taken a halting event out of `held` to send it.
             if matches!(retry.kind, RetryKind::Held { is_halted: true }) {
                 counts.is_halted = true;
@@ -321,8 +328,9 @@ fn describe_group(
     let is_held_up_by_store = counts.stored_events > 0 && is_store_failing;
     // A recovered group is shown as catching up only if nothing else keeps its events from being
     // delivered.
-    let catching_up = group.is_catching_up()
-        && counts.deferred_keys < group.key_count
+    let has_keys_in_line = group.is_catching_up() && counts.deferred_keys < group.key_count;
+    let has_only_last_retries = group.has_recovered() && group.key_count == 0;
+    let catching_up = (has_keys_in_line || has_only_last_retries)
         && sink.is_none_or(is_reachable)
         && !is_held_up_by_store
         && !counts.is_halted;
@@ -345,11 +353,7 @@ fn describe_group(
         fix,
         since,
         event,
-        events: if group.key_count == 0 {
-            counts.probes_in_flight
-        } else {
-            counts.stored_events + counts.held_events
-        },
+        events: counts.stored_events + counts.held_events + counts.released_events,
         keys: key_count as u64,
         parked: counts.stored_events,
         halts: counts.is_halted,

@@ -22,6 +22,9 @@ pub struct HourPoint {
     pub seconds: f64,
     /// The number of events that were acknowledged in the interval.
     pub delivered: u64,
+    /// Whether the instance stood by during some of the interval, so that `delivered` does not
+    /// give the relay's rate.
+    pub was_standby: bool,
     /// The bytes of WAL that the server retains for the slot.
     pub kept: Option<u64>,
     /// The bytes of WAL that the relay has not confirmed.
@@ -45,6 +48,7 @@ impl HourPoint {
         Self {
             seconds: self.seconds + later.seconds,
             delivered: self.delivered + later.delivered,
+            was_standby: self.was_standby || later.was_standby,
             p50: max_known(self.p50, later.p50),
             p99: max_known(self.p99, later.p99),
             ..later

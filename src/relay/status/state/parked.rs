@@ -17,6 +17,8 @@ use crate::primitives::unit::counted;
 pub struct ParkedStatus {
     /// The number of events in the table that are still to be sent.
     pub events: u64,
+    /// How many of `events` are loaded for a retry, and so are in the window too.
+    pub retrying: u64,
     /// The number of [dead](crate::relay::parked::ParkedState::Dead) events in the table, which
     /// count towards its limits too.
     #[serde(rename = "settled")]
@@ -61,7 +63,7 @@ pub struct ObstacleStatus {
     pub fix: Option<String>,
     /// When the destination first rejected an event for this reason.
     pub since: Timestamp,
-    /// The id of the oldest event.
+    /// The ID of an event for which the failure was seen. It need not be the oldest.
     pub event: String,
     /// The number of affected events in memory and in the table, including those that only wait
     /// behind a rejected one.
@@ -161,7 +163,7 @@ impl ObstacleStatus {
     }
 
     /// Describes the waiting events, as in
-    /// ``43 events with 2 keys have been parked since 10:41 UTC, starting with event `7` ``.
+    /// ``43 events with 2 keys have been parked since 10:41 UTC, including event `7` ``.
     pub fn describe_events(&self, now: Timestamp) -> String {
         let Self { events, parked, keys, since, halts, .. } = self;
         let mut text = counted(*events, "event");
@@ -181,17 +183,17 @@ impl ObstacleStatus {
             parked if parked >= *events => "been parked".to_owned(),
             parked => format!("been waiting ({parked} parked)"),
         };
-        let first = match self.event.as_str() {
+        let example = match self.event.as_str() {
             "" => String::new(),
             event if *events == 1 => format!(" (event `{event}`)"),
-            event => format!(", starting with event `{event}`"),
+            event => format!(", including event `{event}`"),
         };
-        format!("{text} {have} {state} since {}{first}", since.format_to_minute(now))
+        format!("{text} {have} {state} since {}{example}", since.format_to_minute(now))
     }
 
     /// Returns what an operator should do. That is normally the obstacle's fix, after which the
     /// relay continues automatically. A fix is missing only if the event itself is invalid, and
-    /// the advice is then to inspect and skip the oldest event.
+    /// the advice is then to inspect and skip that event.
     pub fn remediation(&self) -> String {
         let Some(fix) = &self.fix else { return show_or_skip_fix(&self.event) };
         if self.can_skip && !self.event.is_empty() {
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_obstacle_without_a_fix_suggests_skipping_its_oldest_event() {
+    fn an_obstacle_without_a_fix_suggests_skipping_its_event() {
         // The apostrophe in the ID must be quoted for the shell.
         let obstacle = ObstacleStatus { event: "it's".to_owned(), ..obstacle(2, 2, 1) };
         insta::assert_snapshot!(obstacle.remediation(), @r#"`pgoutbox parked show "$(printf 'it\047s')"`; to skip the event: `pgoutbox parked skip --id "$(printf 'it\047s')" --reason 'WHY'`"#);

@@ -15,7 +15,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::children::{ChildEndpoints, parse_status};
 use crate::config::Severity;
-use crate::relay::status::state::State;
 use crate::service::fleet_status::{
     FleetProblem, FleetStatus, FleetView, MemberState, MemberStatus, MemberView,
 };
@@ -54,7 +53,8 @@ struct RelaySummary {
     /// instance's job.
     delivered: Option<u64>,
     events_per_second: Option<f64>,
-    parked: u64,
+    /// This is `None` for a standby that has no report of the active instance.
+    parked: Option<u64>,
 }
 
 impl SummaryCache {
@@ -132,11 +132,15 @@ fn listening_processes(view: &FleetView) -> HashSet<PolledProcess> {
 
 impl RelaySummary {
     fn of(status: &StatusSnapshot, read_at: Instant, previous: Option<&Self>) -> Self {
-        let other_active = status.other_active();
-        let is_standby =
-            other_active.is_some() || matches!(status.relay.state, State::Standby { .. });
+        let is_standby = status.stands_by();
         let delivered: u64 = status.relay.sinks.iter().map(|sink| sink.delivered).sum();
         let delivered = (!is_standby).then_some(delivered);
+
+        let parked = if is_standby {
+            status.other_active().map(|active| active.parked.events)
+        } else {
+            Some(status.relay.parked.events)
+        };
 
         let problem = status.attention_in(Section::Problems).next().map(|worst| FleetProblem {
             severity: worst.severity,
@@ -153,7 +157,7 @@ impl RelaySummary {
             lag_bytes: status.confirmed_lag_bytes,
             delivered,
             events_per_second: previous.and_then(|it| it.rate_until(read_at, delivered)),
-            parked: other_active.map_or(status.relay.parked.events, |it| it.parked.events),
+            parked,
         }
     }
 
@@ -195,14 +199,14 @@ fn member_status(
         lag_seconds: summary.and_then(|it| it.lag_seconds),
         lag_bytes: summary.and_then(|it| it.lag_bytes),
         events_per_second: summary.and_then(|it| it.events_per_second),
-        parked: summary.map(|it| it.parked),
+        parked: summary.and_then(|it| it.parked),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::relay::status::state::SinkStatus;
+    use crate::relay::status::state::{SinkStatus, State};
 
     #[test]
     fn the_rate_is_known_only_from_two_rising_counts_of_an_active_relay() {

@@ -179,7 +179,11 @@ pub(super) const FAILURES_PER_MINUTE: MetricDefinition = MetricDefinition {
                 .with_details(readings.failures.iter().map(describe_failures)),
         )
     },
-    relation: Relation::REJECTION,
+    // The failures are counted for a minute after a recovery, when nothing is delayed any more.
+    relation: Relation {
+        effect: "failed deliveries are retried, and count here for a minute",
+        ..Relation::REJECTION
+    },
     gauge: None,
 };
 

@@ -343,7 +343,7 @@ fn the_alert_on_parked_events_names_the_rejection() {
         explanation.headline,
         "writing to topic `refund` is not allowed: 43 events are parked"
     );
-    insta::assert_snapshot!(explanation.details[0], @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`");
+    insta::assert_snapshot!(explanation.details[0], @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, including event `7`");
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 
     // A limit of 0 means that the parking table has not been read, or does not exist.

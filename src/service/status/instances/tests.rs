@@ -57,6 +57,32 @@ fn a_standby_shows_the_problems_of_the_active_instance_but_does_not_count_them()
 }
 
 #[test]
+fn a_standby_shows_the_figures_of_the_active_instance_or_none() {
+    let full_text = |status: &StatusSnapshot| {
+        Vec::from_iter(status_lines(status, None).into_iter().map(|line| line.text)).join("\n")
+    };
+    let mut active = status("a", State::Streaming, /* is_active */ true);
+    active.relay.window_events = 61;
+    active.relay.parked.events = 9;
+    let mut report = ActiveStatus::of(&active).unwrap();
+    report.alerts.push(FiringAlert { name: "PgoutboxParked".to_owned(), ..FiringAlert::default() });
+
+    let informed = StatusSnapshot { active: Some(report), ..standby() };
+    assert_eq!(informed.undelivered_events(), Some(70));
+    let text = full_text(&informed);
+    assert!(text.contains("70 events waiting in all"), "{text}");
+    assert!(text.contains("PgoutboxParked") && !text.contains("received"), "{text}");
+
+    // The report of release 0.9.0 has neither figure.
+    let old_report = serde_json::from_str(r#"{"name": "a", "state": "streaming"}"#).unwrap();
+    for active in [None, Some(old_report)] {
+        let uninformed = StatusSnapshot { active, ..standby() };
+        assert_eq!(uninformed.undelivered_events(), None);
+        assert!(full_text(&uninformed).contains("those of the active instance are unknown"));
+    }
+}
+
+#[test]
 fn an_instance_that_cannot_start_does_not_claim_that_delivery_has_stopped() {
     let active = ActiveStatus::of(&status("a", State::Streaming, /* is_active */ true));
     let blocked = State::Blocked { reason: "not ready".to_owned() };

@@ -2,18 +2,17 @@
 
 use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::unit::counted;
-use crate::relay::status::state::{ParkedStatus, State};
-use crate::service::status::{StatusLine, StatusSnapshot};
+use crate::relay::status::state::ParkedStatus;
+use crate::service::status::{ActiveStatus, StatusLine, StatusSnapshot};
 
 /// Returns a line about the active instance if this one stands by or knows of one, and one line per
 /// instance if there are several. The status of a release that lists no instances gives no lines.
 pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let Some(this) = status.this_instance() else { return Vec::new() };
     let has_others = status.instances.len() > 1;
-    let is_standby = matches!(status.relay.state, State::Standby { .. });
 
     let mut lines = Vec::new();
-    if !this.is_active && (is_standby || status.active.is_some()) {
+    if !this.is_active && status.stands_by() {
         lines.push(active_line(status));
     }
     if has_others {
@@ -27,7 +26,8 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
 fn active_line(status: &StatusSnapshot) -> StatusLine {
     let text = match &status.active {
         Some(active) => {
-            format!("{}: {}; {}", active.name, active.state, count_parked(&active.parked))
+            let ActiveStatus { name, state, parked, .. } = active;
+            format!("{name}: {state}; {}; {}", count_parked(parked), count_waiting(active))
         }
         None => {
             let reason = if status.relay.consumer_group.is_some() {
@@ -41,6 +41,15 @@ fn active_line(status: &StatusSnapshot) -> StatusLine {
         }
     };
     StatusLine::new("active", text)
+}
+
+fn count_waiting(active: &ActiveStatus) -> String {
+    let at_least = if active.window_at_limit { "at least " } else { "" };
+    match active.undelivered_events {
+        None => "its version does not report how many events wait in all".to_owned(),
+        Some(0) => "no events wait".to_owned(),
+        Some(events) => format!("{at_least}{} waiting in all", counted(events, "event")),
+    }
 }
 
 fn count_parked(parked: &ParkedStatus) -> String {

@@ -1,5 +1,5 @@
-//! Builds those `parked` lines of `pgoutbox status` that state no failure. The others come from the
-//! list of [what needs attention](crate::service::status::Attention).
+//! Builds those `waiting` lines of `pgoutbox status` that state no failure. The others come from
+//! the list of [what needs attention](crate::service::status::Attention).
 
 use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::unit::show_bytes;
@@ -30,7 +30,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     }
 
     let mut lines = Vec::from_iter(full_window_line(relay));
-    lines.extend(waits.iter().take(MAX_LISTED_OBSTACLES).map(|it| parked_line(it.describe(now))));
+    lines.extend(waits.iter().take(MAX_LISTED_OBSTACLES).map(|it| waiting_line(it.describe(now))));
     lines.extend(more_causes_line(waits.len().saturating_sub(MAX_LISTED_OBSTACLES) as u64));
     lines.extend(capacity_line(&relay.parked));
     lines
@@ -45,17 +45,17 @@ pub(super) fn omitted_line(relay: &RelayStatus) -> Option<StatusLine> {
 }
 
 fn more_causes_line(count: u64) -> Option<StatusLine> {
-    (count > 0).then(|| parked_line(format!("and {count} more causes: `{PARKED_LIST}`")))
+    (count > 0).then(|| waiting_line(format!("and {count} more causes: `{PARKED_LIST}`")))
 }
 
-fn parked_line(text: String) -> StatusLine {
-    StatusLine::new("parked", text)
+fn waiting_line(text: String) -> StatusLine {
+    StatusLine::new("waiting", text)
 }
 
 pub(super) fn full_window_line(relay: &RelayStatus) -> Option<StatusLine> {
     let event = relay.blocked_by.as_ref().map_or("", |it| it.event.as_str());
     let text = format!("the window is full: delivery is blocked by event `{event}`");
-    relay.window_full.then(|| parked_line(text).with_tone(Tone::Bad))
+    relay.window_full.then(|| waiting_line(text).with_tone(Tone::Bad))
 }
 
 pub(super) fn capacity_line(parked: &ParkedStatus) -> Option<StatusLine> {
@@ -67,8 +67,8 @@ pub(super) fn capacity_line(parked: &ParkedStatus) -> Option<StatusLine> {
     let max_bytes = show_bytes(*max_bytes as f64);
     // `stored` includes the dead letters, which also count towards the limit.
     let text = format!(
-        "capacity used: {} of {max_events} events, {bytes} of {max_bytes}; {RAISE_PARKING_LIMITS}",
+        "parking capacity used: {} of {max_events} events, {bytes} of {max_bytes}; {RAISE_PARKING_LIMITS}",
         parked.stored()
     );
-    Some(parked_line(text).with_tone(tone))
+    Some(waiting_line(text).with_tone(tone))
 }

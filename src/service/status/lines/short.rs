@@ -23,14 +23,14 @@ pub fn short_status_lines(
 
     let mut lines = view.lines;
     // A standby reads nothing, so its own counts would suggest that no events flow or wait.
-    if !matches!(relay.state, State::Standby { .. }) {
+    if !status.stands_by() {
         lines.push(event_rates_line(status, previous));
         lines.push(waiting_line(status));
     }
     lines.push(slot::backlog_line(status));
     for sink in &relay.sinks {
         // Take only the sink's own line. Its blocked destinations are listed above.
-        lines.extend(sink_lines(relay, sink).into_iter().next());
+        lines.extend(sink_lines(status, sink).into_iter().next());
     }
 
     blank_repeated_labels(&mut lines);
@@ -98,11 +98,11 @@ impl ShortView {
         self.lines.extend(status.monitor.resend.iter().map(|resend| resend_line(resend, relay)));
         self.add_source_warnings(status);
 
-        let mut unlisted_alerts = status.alerts.clone();
+        let mut unlisted_alerts = status.firing_alerts();
         unlisted_alerts
             .retain(|alert| !self.listed.iter().any(|it| it.alerts.contains(&alert.name)));
         if !unlisted_alerts.is_empty() {
-            self.lines.push(alerts_line(&unlisted_alerts).with_tone(Tone::Warning));
+            self.lines.push(alerts_line(status, &unlisted_alerts).with_tone(Tone::Warning));
         }
     }
 
@@ -170,9 +170,9 @@ fn is_held_without_entry(relay: &RelayStatus) -> bool {
 fn waiting_line(status: &StatusSnapshot) -> StatusLine {
     let relay = &status.relay;
     let mut parts = Vec::new();
-    if relay.window_events > 0 {
+    if relay.only_in_memory() > 0 {
         let at_least = if relay.window_at_limit { "at least " } else { "" };
-        let mut text = format!("{at_least}{}", counted(relay.window_events, "event"));
+        let mut text = format!("{at_least}{}", counted(relay.only_in_memory(), "event"));
         if let Some(seconds) = status.oldest_unacknowledged_seconds {
             text += &format!(", the oldest committed {} ago", show_seconds(seconds));
         }

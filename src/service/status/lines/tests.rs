@@ -362,16 +362,16 @@ fn held_and_parked_events_are_listed_by_cause() {
         let shown = render(&status_of(relay, &monitor), NO_EARLIER_STATUS);
         let mut is_parked = false;
         let lines = shown.lines().filter(|line| {
-            is_parked = line.starts_with("parked ") || (is_parked && line.starts_with(' '));
+            is_parked = line.starts_with("waiting ") || (is_parked && line.starts_with(' '));
             is_parked
         });
         Vec::from_iter(lines).join("\n")
     };
     insta::assert_snapshot!(parked_section(&relay), @r"
-    parked      43 events with 2 keys have been parked since 03:11 UTC; see the cause above
+    waiting     43 events with 2 keys have been parked since 03:11 UTC; see the cause above
                 1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
                   fix: `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
-    parked      and 3 more causes: `pgoutbox parked list`
+    waiting     and 3 more causes: `pgoutbox parked list`
     ");
 
     // Now the parking table is full and cannot be written, so the window has filled up.
@@ -383,9 +383,9 @@ fn held_and_parked_events_are_listed_by_cause() {
     relay.blocked_by =
         Some(OldestUnsettledEvent { event: "7".to_owned(), ..OldestUnsettledEvent::default() });
     insta::assert_snapshot!(parked_section(&relay), @r"
-    parked      cannot park events: cannot execute INSERT in a read-only transaction
-    parked      the window is full: delivery is blocked by event `7`
-                capacity used: 200000 of 200000 events, 12KiB of 1GiB; to gain time, raise `parking.max_events` or `parking.max_bytes`, and reload
+    waiting     cannot park events: cannot execute INSERT in a read-only transaction
+    waiting     the window is full: delivery is blocked by event `7`
+                parking capacity used: 200000 of 200000 events, 12KiB of 1GiB; to gain time, raise `parking.max_events` or `parking.max_bytes`, and reload
     ");
 }
 

@@ -35,7 +35,7 @@ function delivered(page) {
     second: isElsewhere ? [["Not measured here"], "see the active instance"] : describeDeliveries(page, perSecond),
     chart: {
       caption: "Events per second",
-      series: (point) => (isElsewhere && !point.delivered ? null : point.delivered / point.seconds),
+      series: (point) => (point.was_standby ? null : point.delivered / point.seconds),
       format: rate, minTop: 1, onset: onset(page),
     },
   };
@@ -52,7 +52,8 @@ function describeDeliveries(page, perSecond) {
     const p99 = recentP99(page);
     return p99 === null ? null : [[`${duration(p99)} p99`], "commit to broker"];
   }
-  const last = page.hour.filter((point) => point.delivered > 0).at(-1) ?? page.hour[0];
+  // Another instance may have delivered while this one stood by.
+  const last = page.hour.filter((point) => point.delivered > 0 || point.was_standby).at(-1) ?? page.hour[0];
   return [[`None since ${shortTime(last.at)}`], "on any sink"];
 }
 
@@ -88,17 +89,18 @@ function lag(page) {
  */
 function describeWaiting(page) {
   const count = page.undelivered_events;
-  // Only a relay with a session has read anything, so its count of zero would otherwise mislead.
-  if (page.active === null && !count) return null;
-  if (isStandby(page) && !count) return [["Nothing is parked"], "on the active instance"];
-  if (!count) return [["No events waiting"], "in the relay"];
+  const isElsewhere = isStandby(page);
+  const place = isElsewhere ? "on the active instance" : "in the relay";
+  if (count === null) return isElsewhere ? [["Waiting events unknown"], "see the active instance"] : null;
+  if (!count) return [["No events waiting"], place];
 
   const parkedSince = page.parked.flatMap((cause) => cause.destinations.map((destination) => destination.since));
   const times = [...sinkTotals(page).map((total) => total.oldest), ...parkedSince].filter((time) => time !== null);
   const age = Math.max(...times.map((time) => secondsBetween(time, page.now)));
   const warning = page.parked.some(isFailing) ? mark("warning") : null;
   const events = `${waitingCount(count, page)} event${count === 1 ? "" : "s"} waiting`;
-  return [[warning, events], times.length ? `the oldest for ${duration(age)}` : "in the relay"];
+  // A standby knows the age of only some of the events.
+  return [[warning, events], times.length && !isElsewhere ? `the oldest for ${duration(age)}` : place];
 }
 
 /**

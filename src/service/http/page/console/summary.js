@@ -17,33 +17,57 @@ export const sinkKindLabel = (kind) => SINK_KINDS[kind] ?? kind;
 
 /**
  * Says in a few words whether events are flowing. The relay's state cannot, because it is `streaming` while any sink works.
+ * `since` is when that fact began, and is missing if that is unknown.
  * @param {Page} page
+ * @returns {{text: string, since?: string | null}}
  */
 export function verdict(page) {
-  if (page.absence) return page.absence;
+  const { state, tone, since: stateSince } = page.headline;
+  if (page.absence) return { text: page.absence, since: stateSince };
 
-  const { state, tone } = page.headline;
   const needsAttention = tone === "bad" || tone === "warning";
-  const has = (/** @type {string} */ kind, /** @type {string} */ severity) =>
-    page.attention.some((entry) => entry.kind === kind && entry.severity === severity);
-  const isBackfilling = page.attention[0]?.kind === "backfill";
-  const stoppedShards = page.shards?.inactive.length;
+  const problems = page.attention.filter((entry) => entry.section === "problems");
+  const problemOf = (/** @type {string} */ kind) => problems.find((entry) => entry.kind === kind);
+  const isAllPaused = page.paused.length > 0 && page.paused.length === page.topology.sinks.length;
+  const pausedText = isAllPaused ? "paused" : "partly paused";
 
-  if (state === "standby") return needsAttention ? "Standing by, and the relay needs attention" : "Standing by";
-  if (otherActiveInstance(page)) return "Another instance is active";
-  if (state === "halted") return "Delivery is halted";
-  if (state !== "streaming") return "Delivery is interrupted";
-  if (page.paused.length && page.paused.length === page.sinks.length) return "Delivery is paused";
-  if (has("stalled", "warning") || has("stalled", "critical")) return "No events are arriving";
-  if (page.sinks.some((sink) => sinkState(sink.name, page).tone === "bad")) return "Some events are not flowing";
-  if (stoppedShards) return `${stoppedShards} of ${page.shards?.of} shards ${stoppedShards === 1 ? "is" : "are"} stopped`;
-  if (has("missing_column", "critical")) return "A table is held until an operator acts";
-  if (page.parked.some(isFailing)) return "Some events are stuck";
-  if (needsAttention) return "Running, but needs attention";
-  if (page.paused.length) return "Delivery is partly paused";
-  if (isBackfilling) return "A backfill is running";
-  if (deliveryRate(page)) return "Events are flowing";
-  return page.undelivered_events ? "Sending events" : "Ready for events";
+  if (state === "standby") {
+    if (needsAttention) return { text: "Standing by, and the relay needs attention" };
+    return { text: page.paused.length ? `Standing by, and delivery is ${pausedText}` : "Standing by" };
+  }
+  if (otherActiveInstance(page)) return { text: "Another instance is active" };
+  if (state === "halted") return { text: "Delivery is halted", since: stateSince };
+  if (state !== "streaming") return { text: "Delivery is interrupted", since: stateSince };
+
+  const pauseTimes = page.paused.map((pause) => pause.since).sort();
+  const stall = problemOf("stalled");
+  const heldTable = problems.find((entry) => entry.kind === "missing_column" && entry.severity === "critical");
+  const stoppedShards = page.shards?.inactive.length;
+  if (isAllPaused) return { text: "Delivery is paused", since: pauseTimes.at(-1) };
+  if (stall && stall.severity !== "info") return { text: "No events are arriving", since: stall.since };
+  if (page.sinks.some((sink) => sinkState(sink.name, page).tone === "bad")) {
+    return { text: "Some events are not flowing", since: problemOf("sink_down")?.since };
+  }
+  if (stoppedShards) {
+    const text = `${stoppedShards} of ${page.shards?.of} shards ${stoppedShards === 1 ? "is" : "are"} stopped`;
+    return { text, since: problemOf("shard_stopped")?.since };
+  }
+  if (heldTable) return { text: "A table is held until an operator acts", since: heldTable.since };
+  if (page.parked.some(isFailing)) return { text: "Some events are stuck", since: problemOf("parked")?.since };
+  if (needsAttention) return { text: "Running, but needs attention", since: problems[0]?.since };
+  if (page.paused.length) return { text: "Delivery is partly paused", since: pauseTimes[0] };
+  if (problems[0]?.kind === "backfill") return { text: "A backfill is running", since: problems[0].since };
+  if (deliveryRate(page)) return { text: "Events are flowing" };
+  return { text: page.undelivered_events ? "Sending events" : "Ready for events" };
+}
+
+/**
+ * Returns the names of the paused sinks that could not deliver if they were resumed.
+ * @param {Page} page
+ */
+export function pausedSinksThatAreDown(page) {
+  const down = page.sinks.filter((sink) => !sink.connected || sink.blocked.some((it) => it.destination === null));
+  return down.map((sink) => sink.name).filter((name) => page.paused.some((pause) => pause.sink === name));
 }
 
 /**
@@ -70,7 +94,7 @@ export function deliveryRate(page) {
   if (page.absence || isStandby(page)) return null;
   if (page.traffic.length) return sum(sinkTotals(page).map((total) => total.rate));
   const latest = page.hour.at(-1);
-  return latest ? latest.delivered / latest.seconds : null;
+  return latest && !latest.was_standby ? latest.delivered / latest.seconds : null;
 }
 
 /** @param {Page} page */

@@ -4,6 +4,7 @@ import { find, make, patch } from "./dom.js";
 import { bytes, clock, shortTime } from "./format.js";
 import { entryRow } from "./problems.js";
 import { SEVERITY_TONES, prose, runbookLink, tonedRow } from "./render.js";
+import { isStandby } from "./summary.js";
 
 /** @import { Activity, Page, StatusLine } from "./types.js" */
 
@@ -20,7 +21,8 @@ export function displaySystem(page) {
 }
 
 /** @param {Page} page */
-function displayAlerts({ alerts, attention, absence }) {
+function displayAlerts(page) {
+  const { alerts, attention, absence } = page;
   const worstFirst = Object.keys(SEVERITY_TONES).flatMap((severity) => alerts.filter((alert) => alert.severity === severity));
   patch(find("#alerts ul"), worstFirst.map(({ name, severity, since, metric, rule, runbook_url: runbook }) =>
     tonedRow(SEVERITY_TONES[severity], runbookLink(runbook, name), " ",
@@ -29,7 +31,9 @@ function displayAlerts({ alerts, attention, absence }) {
   const warnings = attention.filter((entry) => entry.section === "warnings");
   patch(find("#warnings ul"), warnings.map(entryRow));
   const emptiness = absence ? "They are unknown without an answer from the relay." : "No alert is firing, and there are no warnings.";
-  patch(find("#no-alerts"), [alerts.length || warnings.length ? null : emptiness]);
+  const lacksActiveFigures = isStandby(page) && page.undelivered_events === null;
+  const remark = alerts.length || warnings.length ? null : emptiness;
+  patch(find("#no-alerts"), [lacksActiveFigures ? "The alerts of the active instance are unknown here." : remark]);
 }
 
 /** @param {Page} page */
@@ -49,7 +53,7 @@ function displayActivity(page) {
 }
 
 /** @param {Page} page */
-function displayPosition({ headline, lines, room, hour, unsettled_events: unsettled, absence }) {
+function displayPosition({ headline, lines, room, hour, absence }) {
   const line = (/** @type {string} */ label) => lines.find((it) => it.label === label);
   const plain = (/** @type {string} */ text) => /** @type {const} */ ({ text, tone: "plain" });
   const unread = hour.at(-1)?.unread ?? null;
@@ -57,7 +61,7 @@ function displayPosition({ headline, lines, room, hour, unsettled_events: unsett
   patch(find("#position dl"), [
     ...fact("State", plain(`${headline.state} since ${shortTime(headline.since)}`), "relay-state"),
     ...fact("Held by", line("held by"), "held"),
-    ...fact("Unacknowledged", unsettled ? line("unsettled") : plain("none"), "unsettled"),
+    ...fact("Unacknowledged", line("unsettled"), "unsettled"),
     ...fact("Lag", line("lag") ?? line("tables")),
     ...fact("Unread WAL", unread === null ? null : plain(bytes(unread))),
     ...fact("WAL limit", room && plain(`${bytes(room.limit)} (${room.by})`)),

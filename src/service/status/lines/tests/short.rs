@@ -17,9 +17,20 @@ fn a_healthy_relay_takes_six_lines() {
     state       streaming
     events      received unknown, delivered unknown
     waiting     none; caught up with all commits until 03:04:05 UTC
-    lag         2KiB of WAL and 250ms behind the database
+    lag         0B of WAL and 0s behind the database
     sinks       events: connected, delivered 1234567
     ");
+}
+
+#[test]
+fn retried_and_found_events_are_counted_once() {
+    let (mut relay, monitor) = healthy();
+    relay.window_events = 12;
+    relay.parked.events = 30;
+    relay.parked.retrying = 10;
+    relay.sinks[0].found = 5;
+    let expected = ["waiting     2 events; 30 parked events", "1234567, found 5 in Kafka already"];
+    assert_once(&render_short(&relay, &monitor), &expected);
 }
 
 #[test]
@@ -51,7 +62,7 @@ fn a_rejection_and_its_fix_appear_once_in_every_state() {
         relay.set_state(state, causes);
         assert_once(
             &render_short(&relay, &monitor),
-            &[MISSING_TOPIC, CREATE_TOPIC, "starting with event `7`"],
+            &[MISSING_TOPIC, CREATE_TOPIC, "including event `7`"],
         );
     }
 }
