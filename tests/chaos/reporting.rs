@@ -3,7 +3,8 @@
 //! | Verdict | Check |
 //! |---|---|
 //! | `silent` | While a whole sink or table delivers nothing, no view is healthy, and an alert fires |
-//! | `stale` | After a settle point, no instance lists an ended problem, and all name the same active instance |
+//! | `stale` | After a settle point, no instance lists an ended problem or a waiting event, and all name the same active instance |
+//! | `miscount` | While a sink is paused, every instance counts exactly the events that were written for it |
 //! | `false alarm` | Ordinary operations fire no critical alert, no topic is ever reported to have lost records, and no table to have lost rows that nobody deleted |
 //!
 //! The default alert rules stay unchanged. Those that take long to fire get a *quick copy* with a
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::common::blocking::pause_ms;
+use crate::ledger::Kind;
 use crate::options::required_env;
 use crate::relay::{Instance, Shard};
 use crate::walk::Walk;
@@ -34,6 +36,7 @@ const QUICK_NOTHING_DELIVERED: &str = "QuickNothingDelivered";
 /// How a relay states a possible loss in a table.
 const POSSIBLE_LOSS: &str = "may have lost events";
 const POLL_INTERVAL_MS: u64 = 200;
+const COUNTED_EVENTS_PER_SOURCE: usize = 5;
 
 /// Each value of `PGOUTBOX_SABOTAGE` that targets one of the checks, with that check's verdict.
 const SABOTAGES: [(&str, &str); 3] = [
@@ -50,6 +53,16 @@ pub enum Stopped {
     /// The events of a table wait for an operator. That must be critical even if they are parked,
     /// and even if other tables keep delivering.
     Table,
+}
+
+/// The waiting events that a relay reports, added up over its shards.
+#[derive(Debug, Default)]
+struct WaitingCount {
+    /// `lowest` and `highest` differ if the instances of a shard disagree.
+    lowest: u64,
+    highest: u64,
+    /// Whether a full window may keep further events from being read.
+    is_lower_bound: bool,
 }
 
 /// Returns the quick copies of the default rules that can report a stoppage. A copy has its
@@ -174,6 +187,68 @@ impl Walk<'_> {
         (silent_shards, alerts)
     }
 
+    /// Writes a backlog, and waits until every instance of `relay` counts exactly those events. The
+    /// caller has paused the relay's sink right after a settle point, so the truth does not move.
+    pub fn check_waiting_count(&mut self, relay: usize) -> Result {
+        let sessions = self.describe_sessions(relay);
+        for source in self.sources() {
+            self.write_to(source, Kind::Plain, COUNTED_EVENTS_PER_SOURCE)?;
+        }
+
+        let started = Instant::now();
+        loop {
+            self.read_available_deliveries()?;
+            let mut pending = self.pending_deliveries();
+            pending.retain(|&(owner, _)| owner == relay);
+            // A new session can read delivered events again, and those wait too.
+            let is_same_session = self.describe_sessions(relay) == sessions;
+            let Some(count) = self.read_waiting_count(relay).filter(|_| is_same_session) else {
+                self.totals.add(EXEMPTIONS, "waiting count: not comparable", 1);
+                return Ok(());
+            };
+
+            let truth = u64::try_from(pending.len())?;
+            let is_enough = count.lowest == truth || count.is_lower_bound;
+            if count.lowest == count.highest && count.highest <= truth && is_enough {
+                self.totals.add(CHECKS, "waiting counts", 1);
+                return Ok(());
+            }
+            if started.elapsed() > self.options.timeout {
+                return Err(format!("miscount: r{relay} has {truth} events, but {count:?}").into());
+            }
+            pause_ms(POLL_INTERVAL_MS);
+        }
+    }
+
+    /// Returns a value for each instance that changes when it restarts, reloads or reconnects.
+    fn describe_sessions(&self, relay: usize) -> Vec<Value> {
+        let statuses = self.relays[relay].instances.iter().filter_map(Instance::status);
+        statuses
+            .map(|it| json!([it["active"]["name"], it["started_at"], it["reconnects"]]))
+            .collect()
+    }
+
+    /// Returns `None` if an instance has no count, as in an earlier release, or if a resend adds
+    /// events that the ledger does not expect.
+    fn read_waiting_count(&self, relay: usize) -> Option<WaitingCount> {
+        let relay = &self.relays[relay];
+        let mut total = WaitingCount::default();
+        for shard in relay.all_shards() {
+            let mut counts = Vec::new();
+            for instance in relay.instances_of(shard) {
+                let status = instance.status()?;
+                if !status["monitor"]["resend"].is_null() {
+                    return None;
+                }
+                counts.push(status["active"]["undelivered_events"].as_u64()?);
+                total.is_lower_bound |= status["active"]["window_at_limit"] == true;
+            }
+            total.lowest += counts.iter().min()?;
+            total.highest += counts.iter().max()?;
+        }
+        Some(total)
+    }
+
     /// Waits until no instance lists an ended problem, and the instances of each shard agree on the
     /// active one. Every fault must have ended, and every event must be delivered or skipped.
     pub fn check_problems_have_ended(&mut self) -> Result {
@@ -235,6 +310,10 @@ impl Walk<'_> {
                         return Some(format!("process {process} still lists {entry}"));
                     };
                     exemptions.insert(reason);
+                }
+
+                if let Some(events @ 1..) = status["active"]["undelivered_events"].as_u64() {
+                    return Some(format!("process {process} still counts {events} waiting events"));
                 }
 
                 let active =

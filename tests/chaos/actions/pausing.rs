@@ -61,12 +61,17 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
     // Sometimes write events between a settle point and the pause. No fault can delay them, so if
     // one arrives after the command has returned, `pause` has not waited for the events in flight.
     let mut first_undisturbed_event = None;
+    let mut checks_count = false;
     if walk.rng.random_bool(0.25) {
         walk.run_settle_point()?;
         // The settle point has begun its own line in the step log, so the pause needs a new one.
         walk.log_step(&format!("r{relay} pauses"));
         first_undisturbed_event = Some(walk.events.len());
-        walk.write()?;
+        // The count is exact only if nothing but its own events waits.
+        checks_count = walk.rng.random();
+        if !checks_count {
+            walk.write()?;
+        }
     }
 
     let routed_sink = walk.relays[relay].sink;
@@ -102,6 +107,9 @@ pub fn pause(walk: &mut Walk, relay: usize) -> Result<bool> {
             confirmed_at: OffsetDateTime::now_utc(),
         });
         walk.totals.add("pauses", "checked", 1);
+        if checks_count {
+            walk.check_waiting_count(relay)?;
+        }
     } else {
         walk.totals.add("pauses", "unconfirmed or in doubt", 1);
     }
