@@ -66,7 +66,10 @@ async fn trace_events(request: &Parts, endpoint: &EndpointState) -> Result<Trace
         } else {
             return None;
         };
-        let answer = Box::pin(send_to_active_instance(status, ParkedRequest::Locate(filter)));
+        // A lookup is not entered into the activity log, so it needs no client's address.
+        let client = String::new();
+        let lookup = ParkedRequest::Locate(filter);
+        let answer = Box::pin(send_to_active_instance(status, lookup, client));
         timeout_at(deadline, answer).await.ok()?.ok()
     };
 
