@@ -1,8 +1,8 @@
 //! Builds the JSON that a route's `value` setting describes, for routes without a Kafka Connect
 //! converter.
 //!
-//! The conversion is lossless: a number keeps all its digits, and a JSON column keeps its exact
-//! text.
+//! The conversion is lossless: a number keeps all its digits, and a JSON column or member
+//! keeps its exact text.
 //!
 //! The setting is a template, or a possibly nested object of templates.
 
@@ -21,7 +21,10 @@ use crate::outbox::{Shape, types};
 /// The template of a JSON value, with its columns resolved for one shape.
 #[derive(Debug)]
 pub(super) enum JsonTemplate {
-    /// A single placeholder, whose JSON type follows from its column or its last filter.
+    /// A single placeholder for a member of a JSON column, without a filter. The member is copied
+    /// as it is. The fields are the column's index and the names that lead to the member.
+    Member(usize, Vec<String>),
+    /// Any other single placeholder, whose JSON type follows from its column or its last filter.
     Value(ValueSource, JsonEncoding),
     /// Any other template, which gives a JSON string, or `null` if one of its placeholders is NULL.
     Text(Template),
@@ -67,6 +70,9 @@ impl JsonTemplate {
 
         if let [part @ TemplatePart::Placeholder(..)] = &*template.parts {
             let source = ValueSource::from_template_part(part, shape);
+            if let ValueSource::JsonMember(index, path) = source {
+                return Self::Member(index, path);
+            }
             let encoding = JsonEncoding::for_source(&source);
             return Self::Value(source, encoding);
         }
@@ -79,13 +85,17 @@ impl JsonTemplate {
         match self {
             Self::Value(source, _) => source.is_missing(),
             Self::Text(template) => template.lacks_a_column(),
-            Self::Object(_) => false,
+            Self::Member(..) | Self::Object(_) => false,
         }
     }
 
     /// Appends the value for `row`.
     pub(super) fn write(&self, row: &Row<'_>, into: &mut Vec<u8>) -> Result<(), RoutingError> {
         match self {
+            Self::Member(index, path) => {
+                let json = row.member_json(*index, path)?.unwrap_or("null");
+                into.extend_from_slice(json.as_bytes());
+            }
             Self::Value(source, encoding) => {
                 let has_value = encoding.write(row, source, into)?;
                 if !has_value {

@@ -6,16 +6,13 @@ use std::collections::HashMap;
 
 use serde_json::value::RawValue;
 
-/// Returns the member that the names in `path` lead to. A string is unescaped, and any other value
-/// keeps its JSON text. A missing member or `null` gives `None`. Fails if `json` is not valid JSON.
+/// Returns the JSON text of the member that the names in `path` lead to. A missing member or `null`
+/// gives `None`. Fails if `json` is not valid JSON.
 ///
 /// The same members are also extracted in SQL, with PostgreSQL's JSON operators, when a resend
 /// queries the table. Both must find the same value, so this function must agree with those
 /// operators for every path through nested objects.
-pub(super) fn extract<'j>(
-    json: &'j [u8],
-    path: &[String],
-) -> serde_json::Result<Option<Cow<'j, [u8]>>> {
+pub(super) fn find<'j>(json: &'j [u8], path: &[String]) -> serde_json::Result<Option<&'j str>> {
     let mut value: &RawValue = serde_json::from_slice(json)?;
     for name in path {
         if !value.get().starts_with('{') {
@@ -25,13 +22,20 @@ pub(super) fn extract<'j>(
         let Some(member) = members.get(name) else { return Ok(None) };
         value = member;
     }
+    Ok(Some(value.get()).filter(|text| *text != "null"))
+}
 
-    Ok(match value.get() {
-        "null" => None,
-        text if text.starts_with('"') => {
+/// Like [`find`], but unescapes a string.
+pub(super) fn extract<'j>(
+    json: &'j [u8],
+    path: &[String],
+) -> serde_json::Result<Option<Cow<'j, [u8]>>> {
+    Ok(match find(json, path)? {
+        None => None,
+        Some(text) if text.starts_with('"') => {
             Some(serde_json::from_str::<String>(text)?.into_bytes().into())
         }
-        other => Some(other.as_bytes().into()),
+        Some(other) => Some(other.as_bytes().into()),
     })
 }
 

@@ -293,6 +293,17 @@ impl<'e> Row<'e> {
         }))
     }
 
+    /// Returns the JSON text of the member at `path` in the column at `index`. Unlike
+    /// [`Row::text`], it keeps the quotes of a string.
+    pub(super) fn member_json(
+        &self,
+        index: usize,
+        path: &[String],
+    ) -> Result<Option<&'e str>, RoutingError> {
+        let Some(json) = self.raw_column(index)? else { return Ok(None) };
+        member::find(json, path).map_err(|_| RoutingError::not_json(self.column_name(index), json))
+    }
+
     /// Returns the row's ID as text, or `None` if it is NULL or cannot be read.
     pub(super) fn id(&self) -> Option<Bytes> {
         match self.event.shape.role(Role::Id) {

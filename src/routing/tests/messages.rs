@@ -106,6 +106,39 @@ fn the_text_and_json_filters_choose_how_the_payload_is_embedded() {
 }
 
 #[test]
+fn a_lone_json_member_keeps_its_type_and_its_text() {
+    let members = [
+        "5",
+        "1.10",
+        "123456789012345678901234567890.000000000000000000001",
+        "1e999",
+        "true",
+        "null",
+        r#""123""#,
+        r#""a\"b\u00e4""#,
+        "[1, 2]",
+        r#"{"a": null}"#,
+    ];
+    for member in members {
+        let payload = format!(r#"{{"v": {member} }}"#);
+        for payload_type in [JSONB, TEXT] {
+            let column = (payload_type, Some(payload.as_str()));
+            let envelope = message_value("value: {v: '${payload.v}'}", column, NULL_TEXT);
+            assert_eq!(envelope, format!(r#"{{"v":{member}}}"#));
+            assert_eq!(message_value("value: '${payload.v}'", column, NULL_TEXT), member);
+        }
+    }
+}
+
+#[test]
+fn the_text_filter_or_other_text_makes_a_json_member_a_string() {
+    let route = "value: {a: '${payload.n|text}', b: '${payload.s|text}', c: 'n=${payload.n}', \
+                 d: '${payload.absent}'}";
+    let json = message_value(route, (JSONB, Some(r#"{"n": 5, "s": "x"}"#)), NULL_TEXT);
+    assert_eq!(json, r#"{"a":"5","b":"x","c":"n=5","d":null}"#);
+}
+
+#[test]
 fn a_blank_payload_becomes_a_tombstone_only_if_configured() {
     // A tombstone replaces each kind of value: the payload, a JSON template and a CloudEvent.
     for route in ["headers: {a: b}", "value: {p: '${payload}'}", STRUCTURED_CLOUDEVENTS] {
