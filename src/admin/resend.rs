@@ -19,6 +19,7 @@ use self::history::note_on_previous;
 use self::parked_key::ParkedKeyOutcome;
 use self::redirect::has_default_keys;
 use super::connection;
+use super::table_filter::unknown_table_failure;
 use crate::admin::check::compacted_topics;
 use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig};
 use crate::outbox::OutboxEvent;
@@ -269,6 +270,13 @@ async fn plan_shard(
     let mut router = Router::new(config);
     let only = options.omits_later_events(has_default_keys(config));
     let tables = ResendTable::all(session, config, &mut router, &filter, only).await?;
+    if let Some(name) = &filter.table {
+        let mut known_names = tables.iter().map(|it| &it.table.name);
+        if !known_names.any(|known| *name == known.table || *name == known.to_string()) {
+            // The failure counts only if no other shard has the table.
+            return Ok(Some(Err(unknown_table_failure(name))));
+        }
+    }
     let is_initialized = StoredState::read(session, slot).await?.is_some();
     let parked_queues =
         if is_initialized { parked::queues(session, slot).await? } else { Vec::new() };
@@ -452,7 +460,7 @@ fn no_matching_events_failure(filter: &ResendFilter, tables: &[ResendTable]) -> 
             "no events match: table `{}` has no creation time column",
             table.table.name
         ))
-        .fix("select events with `--id`, `--key` or `--type`"),
+        .fix("select events by their ID, key or type"),
         None => Failure::definite("no events in the outbox tables match"),
     }
 }
@@ -461,7 +469,7 @@ fn no_matching_events_failure(filter: &ResendFilter, tables: &[ResendTable]) -> 
 fn unordered_table_failure(table: &Table) -> Failure {
     let message = format!("table `{}` has no column that records insertion order", table.name);
     Failure::fixable(message).fix(format!(
-        "use `--only` to resend just the selected events; to give future events an order, {}",
+        "use the command line, whose option `--only` resends just the selected events; to give future events an order, {}",
         table.add_order_column_fix()
     ))
 }

@@ -15,6 +15,7 @@ use clap::{ArgGroup, Args};
 use tokio::time::sleep;
 
 use super::parked::current_user_name;
+use super::prompt::print_warning;
 use super::resend::ResendArgs;
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, endpoint, output_failure, runtime};
@@ -95,9 +96,7 @@ pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
 
 impl AuditArgs {
     async fn audit(&self, config: &Config) -> Result<(), Failure> {
-        // A failed audit suggests `--accept --reason WHY`. Reject that placeholder, in case the
-        // user has pasted the command unchanged.
-        if self.reason.as_deref().is_some_and(|it| matches!(it.trim(), "" | "WHY")) {
+        if self.reason.as_deref().is_some_and(|it| it.trim().is_empty()) {
             return Err(Failure::configuration("a reason is required to accept rows")
                 .fix("give a reason, such as `--reason 'imported history'`"));
         }
@@ -106,10 +105,10 @@ impl AuditArgs {
         // given. `--resend` conflicts with `--accept`, so clap allows `--resend --reason
         // TEXT` and `--accept --only`.
         if self.reason.is_some() && !self.accept {
-            print_note("warning: `--reason` has no effect without `--accept`");
+            print_warning("`--reason` has no effect without `--accept`");
         }
         if !self.resend && (self.only || !self.url.is_empty()) {
-            print_note("warning: `--only` and `--relay` have no effect without `--resend`");
+            print_warning("`--only` and `--relay` have no effect without `--resend`");
         }
         endpoint::warn_of_database_url(&self.url, config, /* skips_countdown */ true);
 
@@ -141,7 +140,7 @@ impl AuditArgs {
             counted(remaining as u64, "processed row")
         );
         Err(Failure::fixable(message)
-            .fix(format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")))
+            .fix(format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason 'not needed'`")))
     }
 
     /// Scans all tables, prints the unaccounted rows, and returns their number.

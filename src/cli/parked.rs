@@ -29,6 +29,7 @@ use self::filter_args::{FilterArgs, RequiredFilterArgs};
 pub(super) use self::request::RelayClient;
 use self::summary::BlockedKeys;
 use super::endpoint::{has_invalid_url, warn_of_database_url};
+use super::prompt::print_warning;
 use super::screen::{Screen, StatusLine, print, print_note};
 use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::parked::{ParkedTable, truncate_page};
@@ -390,8 +391,8 @@ async fn skip(
         print_totals(answer, "skipped")?;
     }
     if answer.in_doubt > 0 {
-        print_note(&format!(
-            "warning: {} may already have reached the broker, so consumers may receive {} despite the skip",
+        print_warning(&format!(
+            "{} may already have reached the broker, so consumers may receive {} despite the skip",
             counted(answer.in_doubt, "skipped event"),
             if answer.in_doubt == 1 { "it" } else { "them" },
         ));

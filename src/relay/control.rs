@@ -139,7 +139,7 @@ impl ParkedRequest {
         match self {
             Self::Skip { reason, .. } if reason.trim().is_empty() => {
                 Err(Failure::configuration("a reason is required to skip events")
-                    .fix("give a reason, such as `--reason 'test order'`"))
+                    .fix("give a reason, such as `test order`"))
             }
             _ => Ok(()),
         }

@@ -238,7 +238,7 @@ impl TracedEvent {
         let resend = AUDIT.with_args(["--resend"].into_iter().chain(selection));
         let next_step = match found_at {
             Some(_) if self.has_row => format!("`{resend}`"),
-            Some(_) => format!("its row is gone; `{AUDIT} --accept --reason WHY`"),
+            Some(_) => format!("its row is gone; `{AUDIT} --accept --reason 'not needed'`"),
             None => format!("`{AUDIT}`, then `{resend}`"),
         };
         let event = Self { at: found_at, next_step: Some(next_step), ..self };

@@ -71,7 +71,7 @@ impl ResendArgs {
 
         let remaining = self.selected_entries(jobs).await?.len();
         let fix = format!(
-            "bring the consumers up to date, for example with a new event for each key, then `{RESEND} --dismiss --reason WHY`"
+            "bring the consumers up to date, for example with a new event for each key, then `{RESEND} --dismiss --reason 'consumers are up to date'`"
         );
         match first_failure {
             Some(failure) if failure.known_fix().is_some() => Err(failure),
@@ -92,9 +92,7 @@ impl ResendArgs {
         config: &Config,
         reason: &str,
     ) -> Result<(), Failure> {
-        // A failed repair suggests `--dismiss --reason WHY`. Reject that placeholder, in case the
-        // user has pasted the command unchanged.
-        if matches!(reason.trim(), "" | "WHY") {
+        if reason.trim().is_empty() {
             return Err(Failure::configuration("a reason is required to dismiss incomplete keys")
                 .fix("give a reason, such as `--reason 'consumer rebuilt'`"));
         }

@@ -43,10 +43,7 @@ pub(super) async fn respond(
 
     let handle_request = async {
         if head.uri.path() == CHECK_PATH {
-            endpoint
-                .checks
-                .start(status.config)
-                .map_err(|failure| (status_code_for(&failure), failure))?;
+            endpoint.checks.start(status.config);
             // Both paths share one response type. For a check it is empty, because the web UI polls
             // for the findings.
             return Ok(ParkedAnswer::default());

@@ -22,7 +22,7 @@ use super::trace::LOOKUP_TIMEOUT;
 #[cfg(feature = "cassandra")]
 use crate::admin::cassandra::GroupResends;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore, is_no_resend};
-use crate::config::{Config, SourceConfig};
+use crate::config::{Config, SourceConfig, unquoted_table_name};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::{ParkedError, ParkedRequest};
@@ -110,7 +110,7 @@ impl ResendBody {
         Ok(ResendOptions {
             ids: self.ids,
             key: self.key,
-            table: self.table,
+            table: self.table.as_deref().map(unquoted_table_name),
             event_type: self.event_type,
             aggregate_type: self.aggregate_type,
             since: self.since,

@@ -205,7 +205,7 @@ async fn status_and_wait_describe_the_catch_up_instead_of_the_outage() {
     let error = wait_until("`wait` to mention the catch-up", async || {
         let wait = block_in_place(|| Relay::command(&settings, "wait", &["--timeout", "0s"]));
         let error = String::from_utf8_lossy(&wait.stderr).into_owned();
-        error.contains("parked events are being delivered").then_some(error)
+        error.contains("waiting events are being delivered").then_some(error)
     })
     .await;
     assert!(error.contains("no action is needed"), "{error}");

@@ -11,6 +11,7 @@
 //! | `rollout` | Which instances are ready for a rollout, and which one gets the stream |
 //! | `making_way` | Delivery moves to the instance that can reach a sink |
 //! | `stored_rows` | When the instances write their two shared rows, and when those are deleted |
+//! | `trace` | The web UI's Trace on a standby |
 //! | `lost_slot` | A relay that stays up without its slot |
 //! | `lease` | A polling lease that ends far in the future |
 //! | `panics` | A panic in any worker leads to a takeover |
@@ -61,6 +62,7 @@ mod rollout;
 #[cfg(feature = "sabotage")]
 mod making_way;
 mod stored_rows;
+mod trace;
 mod lost_slot;
 mod lease;
 #[cfg(feature = "sabotage")]

@@ -446,7 +446,7 @@ fn dead_events(relay: &RelayStatus) -> Option<Problem> {
         "consumers do not get such an event, and later events of its key are delivered without it";
     let fix = format!(
         "see why each was rejected with `{PARKED_LIST}`; remove that cause and run \
-         `{PARKED_RETRY} --id ID`, which tries its original destination first, or discard the event with `{PARKED_SKIP} --id ID --reason 'WHY'`"
+         `{PARKED_RETRY} --id ID`, which tries its original destination first, or discard the event with `{PARKED_SKIP} --id ID --reason 'not needed'`"
     );
     Some(Problem::new(Kind::DeadEvents, Warning, cause, effect).with_fix(fix))
 }
@@ -462,7 +462,7 @@ fn catch_up(relay: &RelayStatus) -> Option<Problem> {
         return None;
     }
 
-    let progress = format!("parked events are being delivered: {} left", counted(events, "event"));
+    let progress = format!("waiting events are being delivered: {} left", counted(events, "event"));
     let (cause, fix) = match relay.parked.catch_up_seconds_left {
         Some(seconds) => {
             let cause = format!("{progress}, done in about {}", show_seconds(seconds as f64));

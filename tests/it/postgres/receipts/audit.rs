@@ -91,9 +91,7 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
     outbox.assert_exit_and_output("clean --keep 1ms", 0, &["without a receipt", "pgoutbox audit"]);
     outbox.assert_exit_and_output("audit", 1, &["2 in public.outbox"]);
 
-    // `WHY` is the placeholder in the command that the audit suggests, so it is rejected as a
-    // reason.
-    outbox.assert_exit_and_output("audit --accept --reason WHY", 2, &["a reason is required"]);
+    outbox.assert_exit_and_output("audit --accept --reason=", 2, &["a reason is required"]);
     outbox.assert_exit_and_output(
         "audit --accept --reason copied --id 3",
         1,

@@ -142,7 +142,7 @@ async fn retry_now_retries_only_the_open_key() {
     browser.activate("[data-key=event-retry]").await;
     browser.wait_for("#notice", &["Asked the relay to retry 2 events"]).await;
     browser.show_tab("system").await;
-    browser.wait_for("#happened", &["an operator retried 2 parked events"]).await;
+    browser.wait_for("#happened", &["127.0.0.1 retried 2 parked events"]).await;
     browser.show_tab("parked").await;
 
     // With its default settings, the topic accepts the event. On a slow machine, an automatic retry

@@ -95,7 +95,7 @@ async fn wait_for_logged_retries(browser: &mut Browser, count: usize) {
     browser.show_tab("system").await;
     wait_until("the retry in the activity log", async || {
         let log = browser.text("#happened").await?;
-        (log.matches("an operator retried 3 parked events").count() == count).then_some(())
+        (log.matches("127.0.0.1 retried 3 parked events").count() == count).then_some(())
     })
     .await;
 }

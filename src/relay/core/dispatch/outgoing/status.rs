@@ -94,6 +94,7 @@ impl SinkDispatcher {
             connected: self.mailbox.is_connected(),
             blocked: self.blocked.list(),
             delivered: self.metrics.delivered.get(),
+            found: self.metrics.found.get(),
             changed_topics: diagnostics.repartitioned_topics,
             recreated_topics: diagnostics.recreated_topics,
             recreated_exchanges: diagnostics.recreated_exchanges,
@@ -123,7 +124,9 @@ impl SinkDispatcher {
     /// The traffic statistics of each destination, including its queued and in-flight events, for
     /// the web UI.
     pub fn traffic(&mut self, now: Instant) -> Vec<Traffic> {
-        self.traffic_statistics.traffic(&self.name, self.order.events().map(|it| &it.event), now)
+        // The events of a retry are still counted as held or parked.
+        let queued = self.order.events().filter(|it| it.origin.retry().is_none());
+        self.traffic_statistics.traffic(&self.name, queued.map(|it| &it.event), now)
     }
 
     pub fn stop_traffic_statistics(&mut self) {

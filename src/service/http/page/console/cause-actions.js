@@ -1,12 +1,13 @@
-// Retries the events of a cause, or skips the first of them.
+// Retries the events of a cause, or skips the one that it names.
 
 import { ask, describeError } from "./api.js";
 import { confirmAction, textField } from "./dialog.js";
 import { make } from "./dom.js";
 import { bytes, counted, dateAndTime, destinationLabel, sum } from "./format.js";
 import { announce } from "./notice.js";
-import { button, factList, sentence } from "./render.js";
+import { button, exactKey, factList, sentence } from "./render.js";
 
+/** @import { Child } from "./dom.js" */
 /** @import { ParkedCause, ParkedDestination, StoredEvent } from "./types.js" */
 
 /**
@@ -43,7 +44,7 @@ export function announceRetry(events) {
  * @param {string} cause Describes the event if it cannot be read.
  */
 export function skipButton(id, cause) {
-  return button(`skip ${id}`, "Skip first…", async () => {
+  return button(`skip ${id}`, "Skip event…", async () => {
     const facts = await readFacts(id, cause);
     // The lookup takes a moment, during which the button may have been pressed again.
     if (!document.querySelector("dialog[open]")) askToSkip({ ids: [id] }, facts);
@@ -75,34 +76,36 @@ export function askToSkip(filter, facts, onSkipped) {
 /**
  * @param {string} id
  * @param {string} cause
- * @returns {Promise<[string, string | null][]>}
+ * @returns {Promise<[string, Child][]>}
  */
 async function readFacts(id, cause) {
+  /** @type {[string, Node]} */
+  const causeFact = ["Cause", make("span", {}, ...sentence(cause))];
   try {
     /** @type {{events: StoredEvent[]}} */
     const { events } = await ask(`parked/event?id=${encodeURIComponent(id)}`);
-    return events.length ? events.flatMap(describeEvent) : [["Cause", cause], ["Event", "not stored yet"]];
+    return events.length ? events.flatMap(describeEvent) : [causeFact, ["Event", "not stored yet"]];
   } catch (error) {
-    return [["Cause", cause], ["Event", describeError(error)]];
+    return [causeFact, ["Event", make("span", {}, ...sentence(describeError(error)))]];
   }
 }
 
 /**
  * @param {StoredEvent} event
- * @returns {[string, string | null][]}
+ * @returns {[string, Child][]}
  */
 function describeEvent(event) {
-  /** @type {[string, string | null][]} */
+  /** @type {[string, Node | string | null][]} */
   const columns = event.columns.map(({ name, value, omitted_bytes: omitted }) =>
     [name, omitted ? `${bytes(omitted)}, too large to show` : value]);
   return [
     ["Type", event.event_type],
-    ["Ordering key", event.key],
+    ["Ordering key", event.key === null ? null : exactKey(event.key)],
     ["Table", [event.schema, event.table].filter(Boolean).join(".")],
     ["Destination", destinationLabel(event.destination)],
     ["Committed", dateAndTime(event.committed_at)],
     ["Size", bytes(event.bytes)],
-    ["Cause", event.reason],
+    ["Cause", event.reason && make("span", {}, ...sentence(event.reason))],
     ...columns,
   ];
 }

@@ -4,8 +4,8 @@ import { ask, describeError } from "./api.js";
 import { find, make, patch } from "./dom.js";
 import { fixBlock } from "./fix.js";
 import { clock, dateAndTime, destinationLabel } from "./format.js";
-import { mark, note, prose, sentence, table, tonedRow } from "./render.js";
-import { waitingCount } from "./summary.js";
+import { exactKey, mark, note, prose, sentence, table, tonedRow } from "./render.js";
+import { isStandby, waitingCount } from "./summary.js";
 
 /** @import { Page, SampledEvent, Tone, Trace, TracedEvent } from "./types.js" */
 
@@ -29,6 +29,7 @@ const outcome = /** @type {HTMLSelectElement} */ (find("#outcome"));
 let latest = [];
 /** @type {SampledEvent[] | null} */
 let frozen = null;
+let isOnStandby = false;
 /** @type {object | null} Identifies the trace whose answer the page awaits. */
 let awaitedTrace = null;
 
@@ -46,12 +47,13 @@ find("#search").onsubmit = (event) => {
 
 /** @param {Page} page */
 export function displayEvents(page) {
+  isOnStandby = isStandby(page);
   latest = [...[...page.events].reverse(), ...latest].slice(0, MAX_EVENTS);
   displayList();
   for (const selector of ["#trace", "#trace-hint"]) find(selector).hidden = Boolean(page.group);
 
   // The list looks healthy during an outage, because queued events are not in it.
-  const count = page.undelivered_events;
+  const count = page.undelivered_events ?? 0;
   find("#backlog").hidden = !count || !page.attention.some((entry) => entry.section === "problems");
   const events = `${waitingCount(count, page)} event${count === 1 ? "" : "s"}`;
   patch(find("#backlog"), [mark("warning"), `Not delivered yet: ${events}. This list omits events that are queued for a sink.`]);
@@ -64,7 +66,8 @@ function displayList() {
   const rows = (frozen ?? latest).filter(matches).map(eventRow);
   if (rows.length) return patch(find("#event-list"), [table(["Type", "Key", "Outcome", "Destination", "ID", "Time"], [], rows)]);
 
-  const emptiness = words || outcome.value ? "No matching events" : "No events yet";
+  const ownEmptiness = words || outcome.value ? "No matching events" : "No events yet";
+  const emptiness = isOnStandby ? "Only the active instance lists the latest events" : ownEmptiness;
   patch(find("#event-list"), [find("#traced").hasChildNodes() ? null : note(emptiness)]);
 }
 
@@ -73,7 +76,7 @@ function eventRow(event) {
   const { tone, text } = OUTCOMES[event.outcome];
   const cells = [
     [make("b", {}, event.event_type || "no type"), event.payload === null ? null : make("code", { class: "payload" }, event.payload)],
-    event.key,
+    event.key && exactKey(event.key),
     make("span", { title: event.why || null }, mark(tone), text),
     destinationLabel(event.destination),
     make("code", { class: "id note clipped", title: event.id }, event.id),
@@ -99,6 +102,7 @@ async function trace(text) {
     const byKey = isUnknownId ? await lookUp("key") : null;
     const { events, omissions } = byKey?.events.length ? byKey : byId;
     rows = [...omissions.map((omission) => tonedRow("plain", ...sentence(omission))), ...events.map(tracedRow)];
+    if (byKey?.events.length) rows.unshift(tonedRow("plain", "Events of the key ", exactKey(text)));
   } catch (error) {
     rows = [tonedRow("bad", ...prose(describeError(error)))];
   }

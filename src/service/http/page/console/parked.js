@@ -1,14 +1,14 @@
 // Lists the parked events by key, one page at a time. An open key shows its events, which the operator can retry or skip.
 
 import { ask, describeError } from "./api.js";
-import { askToSkip } from "./cause-actions.js";
+import { announceRetry, askToSkip } from "./cause-actions.js";
 import { find, make, patch } from "./dom.js";
 import { bytes, counted, dateAndTime, destinationLabel } from "./format.js";
-import { announce, announceError } from "./notice.js";
+import { announceError } from "./notice.js";
 import { button, exactKey, factList, prose } from "./render.js";
-import { PAUSED_CODE } from "./summary.js";
+import { PAUSED_CODE, isStandby } from "./summary.js";
 
-/** @import { Page, ParkedEvent, ParkedKey } from "./types.js" */
+/** @import { Page, ParkedCause, ParkedEvent, ParkedKey } from "./types.js" */
 
 /**
  * The cursor of each page after the first, up to the current one.
@@ -27,6 +27,8 @@ const MAX_KEYS_IN_CARD = 2;
 const keyCursors = [];
 /** @type {{queue: string, cursors: Cursors} | null} */
 let openKey = null;
+/** @type {{key: string, cursors: Cursors} | null} While a key is searched for, its events replace the list. */
+let search = null;
 /** Numbers the loads, so that a slow one cannot overwrite a later one. */
 let latestLoad = 0;
 /** @type {number | null} When the list was last read, or null while it is being read. */
@@ -35,19 +37,37 @@ let loadedAt = 0;
 let loadedFigures = "";
 /** Whether the page reports parked events. If not, the keys are read only because no active instance is known. */
 let areKeysExpected = false;
+/** A standby does not know when the events are retried. */
+let isOnStandby = false;
 /** @type {KeyPage} The keys that are shown. */
 let listed = { keys: [], next: null };
+
+const searchField = /** @type {HTMLInputElement} */ (find("#key-filter"));
+
+find("#key-search").onsubmit = (event) => {
+  event.preventDefault();
+  applySearch();
+};
+searchField.oninput = () => {
+  if (!searchField.value) applySearch();
+};
 
 /** @param {Page} page */
 export function displayParkedKeys(page) {
   areKeysExpected = page.parked.length > 0;
+  isOnStandby = isStandby(page);
   if (!page.absence && !page.token_fix && (areKeysExpected || page.active === null)) loadIfDue(JSON.stringify(page.parked, ["text"]));
   else clear();
 }
 
-/** Returns the line of the problem card that names some stuck keys, or null if none is known. */
-export function stuckKeysLine() {
-  const keys = stuckKeys().map(({ key }) => key).filter((key) => key !== null);
+/**
+ * Returns the line of the problem card that names some stuck keys, or null if none is known.
+ * @param {ParkedCause[]} causes Only the keys that wait for one of these are named.
+ */
+export function stuckKeysLine(causes) {
+  const hasCause = (/** @type {ParkedKey} */ { first }) =>
+    causes.some(({ sink, code, reason }) => sink === (first.sink ?? "") && (code === first.code || reason === first.reason));
+  const keys = stuckKeys().filter(hasCause).map(({ key }) => key).filter((key) => key !== null);
   if (!keys.length) return null;
   const hasMore = keys.length > MAX_KEYS_IN_CARD || listed.next !== null || keyCursors.length > 0;
   const names = keys.slice(0, MAX_KEYS_IN_CARD).flatMap((key, index) => [index ? ", " : null, exactKey(key)]);
@@ -73,7 +93,15 @@ function loadIfDue(figures) {
   load();
 }
 
+function applySearch() {
+  search = searchField.value ? { key: searchField.value, cursors: [] } : null;
+  openKey = null;
+  load();
+}
+
 function clear() {
+  search = null;
+  searchField.value = "";
   latestLoad += 1;
   loadedAt = 0;
   keyCursors.length = 0;
@@ -88,9 +116,14 @@ async function load() {
   try {
     /** @type {KeyPage} */
     const keys = await ask(`parked/keys?${pageQuery(keyCursors)}`);
-    /** @type {EventPage | null} */
-    const events = openKey && (await ask(`parked/events?queue=${encodeURIComponent(openKey.queue)}&${pageQuery(openKey.cursors)}`));
-    if (thisLoad === latestLoad) display(keys, events);
+    const events = await readEvents();
+    if (thisLoad !== latestLoad) return;
+
+    // If the entries of a later page have been delivered, an earlier page may still have some.
+    const hasLeftKeyPage = !keys.keys.length && keyCursors.pop();
+    const hasLeftEventPage = events?.events.length === 0 && (search ?? openKey)?.cursors.pop();
+    if (hasLeftKeyPage || hasLeftEventPage) load();
+    else display(keys, events);
   } catch (error) {
     if (thisLoad === latestLoad && areKeysExpected) {
       find("#keys").hidden = false;
@@ -98,6 +131,15 @@ async function load() {
     }
   }
   if (thisLoad === latestLoad) loadedAt = Date.now();
+}
+
+/**
+ * Reads the current page of events of the key that is searched for or open, if there is one.
+ * @returns {Promise<EventPage> | null}
+ */
+function readEvents() {
+  if (search) return ask(`parked/events?key=${encodeURIComponent(search.key)}&${pageQuery(search.cursors)}`);
+  return openKey && ask(`parked/events?queue=${encodeURIComponent(openKey.queue)}&${pageQuery(openKey.cursors)}`);
 }
 
 /** @param {Cursors} cursors */
@@ -113,9 +155,20 @@ function pageQuery(cursors) {
 function display(keyPage, openEvents) {
   listed = keyPage;
   const { keys, next } = keyPage;
-  find("#keys").hidden = !keys.length && !keyCursors.length;
+  find("#keys").hidden = !keys.length;
   patch(find("#parked-error"), []);
-  patch(find("#parked-keys"), [...keys.map((key) => keyRow(key, openEvents)), pager("keys", keyCursors, next)]);
+  if (search && openEvents) patch(find("#parked-keys"), [searchResult(openEvents, search.cursors)]);
+  else patch(find("#parked-keys"), [...keys.map((key) => keyRow(key, openEvents)), pager("keys", keyCursors, next)]);
+}
+
+/**
+ * @param {EventPage} eventPage
+ * @param {Cursors} cursors
+ */
+function searchResult({ events, next }, cursors) {
+  const summary = events.length ? "These parked events have this key." : "No parked event has exactly this key.";
+  return make("div", { class: "key", "data-key": "found" },
+    make("p", { class: "note", role: "status" }, summary), ...events.map(eventRow), pager("events", cursors, next));
 }
 
 /**
@@ -146,12 +199,13 @@ function eventRow(event) {
     return row;
   }
 
+  const withoutRetry = isOnStandby ? "known only to the active instance" : "not scheduled";
   const lastAttempt = event.last_tried_at ? `, most recently ${dateAndTime(event.last_tried_at)}` : "";
   const facts = factList({
     State: event.fate,
-    Error: event.reason,
+    Error: make("span", {}, ...prose(event.reason)),
     Attempts: `${event.attempts}${lastAttempt}`,
-    "Next retry": event.next_retry_at ? dateAndTime(event.next_retry_at) : "not scheduled",
+    "Next retry": event.next_retry_at ? dateAndTime(event.next_retry_at) : withoutRetry,
     Size: bytes(event.bytes),
   });
   const retryButton = button("event-retry", "Retry now", () => retry(event));
@@ -194,7 +248,7 @@ async function retry(event) {
   try {
     /** @type {{events: number}} */
     const { events } = await ask("parked", { retry: filterFor(event) });
-    announce(`Asked the relay to retry ${counted(events, "event")}.`);
+    announceRetry(events);
   } catch (error) {
     announceError(describeError(error));
   }

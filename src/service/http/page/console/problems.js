@@ -53,7 +53,8 @@ function card(problem, page) {
   const isWordy = Math.max(problem.cause.length, step.textContent.length) > WORDY_LENGTH;
   const label = (/** @type {Child[]} */ ...content) => make("p", { class: "label" }, ...content);
   const [detail, ...moreDetails] = details(problem);
-  const isAboutKeys = ["parked", "halted", "blocked"].includes(problem.kind ?? "") && page.parked.some(isFailing);
+  const isAboutKeys = ["parked", "halted", "blocked"].includes(problem.kind ?? "");
+  const causes = page.parked.filter((cause) => cause.attention === page.attention.indexOf(problem) && isFailing(cause));
 
   const attributes = { id: "problem", class: isWordy ? "panel wordy" : "panel", "data-tone": SEVERITY_TONES[problem.severity] };
   return make("article", { ...attributes, "aria-label": "Problem" },
@@ -64,7 +65,7 @@ function card(problem, page) {
       problem.kind === "backfill" ? backfillBar(page) : null),
     make("div", {}, label("Effect"),
       make("p", { id: "effect", class: "statement" }, ...sentence(problem.effect ?? "the effect on delivery is unknown")),
-      isAboutKeys ? stuckKeysLine() : null),
+      isAboutKeys ? stuckKeysLine(causes) : null),
     make("div", { id: "fix" }, label("Next step", page.absence ? null : runbook(problem)),
       step, make("div", { class: "tools" }, ...controls, ...actions(problem, page))),
     ...commands);

@@ -41,12 +41,12 @@ export function mark(tone, isPaused = false) {
 }
 
 /**
- * Renders a text of the relay, in which backticks enclose code.
+ * Renders a text of the relay, in which backticks enclose code. An unpaired one stays text.
  * @param {string} text
  * @returns {Child[]}
  */
 export function prose(text) {
-  return text.split("`").map((part, index) => (index % 2 ? make("code", {}, part) : part));
+  return text.split(/`([^`]*)`/).map((part, index) => (index % 2 ? make("code", {}, part) : part));
 }
 
 /**

@@ -55,8 +55,8 @@ async function showPlan({ table, since, until, ...names }) {
   try {
     const filter = {
       ...names,
-      ...(since && { since: new Date(since).toISOString() }),
-      ...(until && { until: new Date(until).toISOString() }),
+      ...(since && { since: new Date(`${since}Z`).toISOString() }),
+      ...(until && { until: new Date(`${until}Z`).toISOString() }),
     };
     // The relay requires `all` unless there is a filter other than the table.
     const selection = { ...filter, table, all: !Object.keys(filter).length };
@@ -91,7 +91,7 @@ function describeFilter(fields) {
  */
 function askToStart(selection, filter, plan) {
   const content = [
-    paragraph("Consumers will receive these events again. This cannot be undone."),
+    paragraph("Consumers will receive these events, whether or not they already have them. This cannot be undone."),
     paragraph("Newer events of their keys are included, even if they are written after this plan, so more events may be sent."),
     ...describePlan(filter, plan),
   ];
@@ -150,11 +150,11 @@ function describePlan(filter, plan) {
 function describeProgress(resend) {
   const summary = `${STATE_LABELS[resend.state]}: sent ${resend.sent.toLocaleString("en")} of ${counted(resend.events, "event")}`;
   const facts = factList({
-    "Waiting for": resend.waiting_for,
+    "Waiting for": resend.waiting_for && paragraph(resend.waiting_for),
     "Not sent": resend.not_sent ? counted(resend.not_sent, "event") : null,
     "Left out": resend.omitted_keys ? counted(resend.omitted_keys, "key") : null,
     Incomplete: resend.incomplete_keys ? `${counted(resend.incomplete_keys, "key")} stopped before the newest event` : null,
-    Reasons: resend.reasons.join("\n"),
+    Reasons: resend.reasons.length ? make("div", {}, ...resend.reasons.map(paragraph)) : null,
     Ended: resend.ended_at && dateAndTime(resend.ended_at),
   });
   const description = [make("h3", {}, summary), facts];

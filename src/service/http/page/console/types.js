@@ -17,7 +17,7 @@
  * @property {Attention[]} attention
  * @property {Instance[]} instances
  * @property {{name: string, state: string} | null} active It is null if no active instance is known.
- * @property {number} undelivered_events
+ * @property {number | null} undelivered_events It is null if it is unknown.
  * @property {boolean} window_at_limit
  * @property {string | null} token_fix How to get the token, if the request lacked it.
  * @property {Topology} topology
@@ -27,7 +27,6 @@
  * @property {ParkedCause[]} parked
  * @property {number} more_parked
  * @property {number} dead_events
- * @property {number} unsettled_events
  * @property {string | null} gaps_beyond_attention
  * @property {Alert[]} alerts
  * @property {{rows_done: number, rows_total: number | null} | null} backfill
@@ -60,6 +59,7 @@
  * @property {string} at
  * @property {number} seconds
  * @property {number} delivered
+ * @property {boolean} was_standby
  * @property {number | null} kept
  * @property {number | null} unconfirmed
  * @property {number | null} unread
@@ -87,8 +87,15 @@
  */
 
 /**
- * An entry of `/trace`.
+ * The answer of `/trace`.
+ * @typedef {object} Trace
+ * @property {TracedEvent[]} events
+ * @property {string[]} omissions
+ */
+
+/**
  * @typedef {object} TracedEvent
+ * @property {{at: string | null, summary: string}[]} other_outcomes
  * @property {string} id
  * @property {string} state
  * @property {string} summary
@@ -144,7 +151,7 @@
  * @property {string} [throttled]
  */
 
-/** @typedef {{sink: string, reason: string | null, until: string | null, is_drained: boolean}} Pause */
+/** @typedef {{sink: string, operator: string, since: string, reason: string | null, until: string | null, is_drained: boolean}} Pause */
 
 /**
  * @typedef {object} Traffic
@@ -189,6 +196,7 @@
 
 /**
  * @typedef {object} ParkedEvent
+ * @property {string | null} sink
  * @property {string} id
  * @property {string | null} key
  * @property {string} fate
@@ -234,6 +242,7 @@
 
 /**
  * @typedef {object} ResendProgress
+ * @property {string} requested_at
  * @property {"running" | "canceling" | "canceled" | "done"} state
  * @property {number} events
  * @property {number} sent
