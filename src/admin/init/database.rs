@@ -19,6 +19,7 @@
 //! | `ownership` | Decides who owns the stored state if a trial and a regular relay have the same name |
 //! | `polling` | Creates the indexes, triggers and stored state of a polling relay, and prepares status columns |
 //! | `partitions` | Creates daily partitions, and the functions that maintain them |
+//! | `restart` | Lets `run --init` of an existing relay continue although its role may not set up one of the tables |
 
 mod state;
 mod receipts;
@@ -32,6 +33,7 @@ mod register;
 mod previous_slot;
 mod partitions;
 mod set;
+mod restart;
 
 use std::cell::Cell;
 
@@ -112,6 +114,8 @@ pub(super) async fn run_steps(
         shards::verify(session, &config.source).await?;
     }
 
+    let is_restart = Box::pin(init.is_restart()).await?;
+
     // Polling needs neither a publication nor a slot.
     if config.source.mode == SourceMode::Table {
         init.ensure_state_tables().await?;
@@ -120,20 +124,22 @@ pub(super) async fn run_steps(
         }
         init.ensure_daily_partitions().await?;
         init.ensure_schedule_tables().await?;
-        init.set_up_polling().await?;
+        let result = init.set_up_polling().await;
+        init.tolerate_denial(result, is_restart).await?;
         return init.record_schedule_columns().await;
     }
 
     // Each shard has its own publication. A relay without `slot` uses a temporary slot and stores
     // nothing, so the steps that concern stored state are left out for it.
     for shard in &config.all_shards() {
-        let mut init = init.for_shard(shard);
+        let mut shard_init = init.for_shard(shard);
         if let Some(name) = &shard.source.slot {
             // Added tables must be registered before they are published. `register_added_tables`
             // explains why.
-            init.register_added_tables(name).await?;
+            shard_init.register_added_tables(name).await?;
         }
-        init.ensure_publication().await?;
+        let result = shard_init.ensure_publication().await;
+        init.tolerate_denial(result, is_restart).await?;
     }
     if config.source.slot.is_some() {
         init.ensure_state_tables().await?;
@@ -141,7 +147,8 @@ pub(super) async fn run_steps(
     if !is_connected_as_relay {
         init.grant_relay_privileges().await?;
     }
-    init.prepare_status_columns().await?;
+    let result = init.prepare_status_columns().await;
+    init.tolerate_denial(result, is_restart).await?;
     init.ensure_schedule_tables().await?;
     if config.source.slot.is_some() {
         init.ensure_daily_partitions().await?;

@@ -25,6 +25,7 @@ on_postgres!(
     a_tenant_without_an_order_column_is_backfilled_once_it_has_a_payload,
     a_parked_event_survives_the_deletion_of_its_row_during_the_survey,
     a_tenant_that_is_published_without_a_used_column_prevents_the_start,
+    a_restart_with_init_serves_the_others_beside_a_tenant_that_it_may_not_publish,
     an_only_tenant_that_is_unpublished_prevents_the_start,
     an_only_tenant_without_a_payload_prevents_the_start,
 );
@@ -421,6 +422,35 @@ async fn a_tenant_that_is_published_without_a_used_column_prevents_the_start(ser
     let create = tenants.create_sql("g", ", region text GENERATED ALWAYS AS ('eu') STORED");
     tenants.run(&(create + &tenants.publish_sql("g"))).await;
     assert_start_fails(&tenants, "has generated columns, which are not replicated").await;
+}
+
+async fn a_restart_with_init_serves_the_others_beside_a_tenant_that_it_may_not_publish(
+    server: Server,
+) {
+    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    let start = |settings: &Settings| Relay::start_with(settings, &["--init"], &[]);
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    assert!(relay.terminate().await.success());
+    tenants.run(&(tenants.create_sql("u", "") + &insert_sql("u1"))).await;
+
+    let manual_init = Relay::command(&tenants.settings, "init", &[]);
+    assert!(!manual_init.status.success(), "{manual_init:?}");
+
+    let mut relay = start(&tenants.settings);
+    relay.wait_for_log(&["WARN", "adding to publication"]).await;
+    tenants.deliver(&relay, "a1").await;
+    tenants.run(&tenants.publish_sql("u")).await;
+    tenants.deliver(&relay, "u2").await;
+    assert_eq!(first_deliveries(&relay, 'u'), ["u1", "u2"]);
+    assert!(relay.terminate().await.success());
+
+    // A table that is new to the configuration is a mistake in the setup.
+    tenants.run(&tenants.create_sql("n", "").replace("tenant_n", "added")).await;
+    let tables = json!([{"table": "public.tenant_*"}, {"table": "public.added"}]);
+    let mut relay = start(&tenants.settings.clone().with("source.postgres.tables", tables));
+    assert!(!relay.wait_exit().await.success());
+    let log = relay.whole_log();
+    assert!(log.contains("adding to publication"), "{log}");
 }
 
 async fn an_only_tenant_that_is_unpublished_prevents_the_start(server: Server) {
