@@ -2,6 +2,7 @@
 //! and inheritance children in its schema for chunks.
 
 use super::*;
+use crate::support::postgres_client;
 
 const REFUSED: &str = "is a TimescaleDB hypertable";
 
@@ -129,10 +130,14 @@ async fn the_printed_sql_stops_at_a_hypertable() {
     for mode in ["wal", "table"] {
         let database = database_with_hypertable().await;
         let settings = Settings::stdout(&database).with("source.postgres.mode", mode);
-        let script = Relay::command(&settings, "init", &["--print"]).stdout;
-        let script = String::from_utf8(script).unwrap();
+        let script = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&script, Relay::command(&settings, "init", &["--print"]).stdout).unwrap();
 
-        let error = database.connect().await.try_run(&script).await.unwrap_err();
-        assert!(format!("{error:?}").contains("TimescaleDB hypertable"), "{error:?}");
+        let mut psql = postgres_client("psql");
+        psql.args(["-X", "-v", "ON_ERROR_STOP=1", "-d", &database.admin_url(), "-f"]);
+        let output = psql.arg(script.path()).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success(), "{error}");
+        assert!(error.contains("TimescaleDB hypertable"), "{error}");
     }
 }
