@@ -359,7 +359,10 @@ async fn the_status_says_that_sending_waits_for_the_database(server: Server) {
     let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "12s");
     let settings = settings.with("source.postgres.window.events", 10).with("max_rate", 1);
     let mut relay = Relay::streaming(&settings).await;
-    fixture.insert(1..=100).await;
+    // The relay would read a small backlog to its end, and then hear the server's keepalives.
+    let insert_backlog = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+                          SELECT 'order', 'a', 'happened', '{}' FROM generate_series(1, 20000)";
+    fixture.database.sql().run(insert_backlog).await;
     relay.wait_status("a full window", |status| status["window_at_limit"] == true).await;
 
     let refuse_logins = format!("ALTER ROLE {} CONNECTION LIMIT 0", fixture.database.name());
