@@ -23,7 +23,7 @@ use crate::admin::audit;
 use crate::config::{Config, PostgresConfig, SourceConfig};
 use crate::postgres::jobs::audit::Audit;
 use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
-use crate::primitives::advice::AUDIT;
+use crate::primitives::advice::{AUDIT, require_reason};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -96,9 +96,8 @@ pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
 
 impl AuditArgs {
     async fn audit(&self, config: &Config) -> Result<(), Failure> {
-        if self.reason.as_deref().is_some_and(|it| it.trim().is_empty()) {
-            return Err(Failure::configuration("a reason is required to accept rows")
-                .fix("give a reason, such as `--reason 'imported history'`"));
+        if let Some(reason) = &self.reason {
+            require_reason(reason, "accept rows", "imported history")?;
         }
 
         // clap does not enforce `requires` if the required option conflicts with one that was
@@ -140,7 +139,7 @@ impl AuditArgs {
             counted(remaining as u64, "processed row")
         );
         Err(Failure::fixable(message)
-            .fix(format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason 'not needed'`")))
+            .fix(format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")))
     }
 
     /// Scans all tables, prints the unaccounted rows, and returns their number.

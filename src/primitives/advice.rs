@@ -122,6 +122,19 @@ impl fmt::Display for OwnCommand {
     }
 }
 
+/// Fails unless the operator has given a `reason` of their own for `action`.
+///
+/// Every suggested command that gives up events has the placeholder `WHY` as its reason, so that it
+/// does nothing if it is pasted unread.
+pub fn require_reason(reason: &str, action: &str, example: &str) -> Result<(), Failure> {
+    let fix = match reason.trim() {
+        "" => format!("give a reason, such as '{example}'"),
+        "WHY" => format!("replace the placeholder `WHY` with your reason, such as '{example}'"),
+        _ => return Ok(()),
+    };
+    Err(Failure::configuration(format!("a reason is required to {action}")).fix(fix))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

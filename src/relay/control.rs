@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::parked::ParkedFilter;
 use super::status::journal::{Journal, Tone};
 use crate::outbox::Place;
-use crate::primitives::advice::{PARKED_LIST, STATUS};
+use crate::primitives::advice::{PARKED_LIST, STATUS, require_reason};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
@@ -137,10 +137,7 @@ impl ParkedRequest {
                 .fix("name the skipped events in `ids` of a retry, or remove `skipped`"));
         }
         match self {
-            Self::Skip { reason, .. } if reason.trim().is_empty() => {
-                Err(Failure::configuration("a reason is required to skip events")
-                    .fix("give a reason, such as `test order`"))
-            }
+            Self::Skip { reason, .. } => require_reason(reason, "skip events", "test order"),
             _ => Ok(()),
         }
     }
@@ -395,6 +392,8 @@ mod tests {
     fn a_request_needs_a_filter_and_a_skip_needs_a_reason() {
         assert!(skip(everything(), "not needed").validate().is_ok());
         assert!(skip(everything(), " ").validate().is_err());
+        let refusal = skip(everything(), "WHY").validate().unwrap_err();
+        assert!(refusal.known_fix().unwrap().starts_with("replace the placeholder `WHY`"));
         assert!(skip(ParkedFilter::default(), "not needed").validate().is_err());
         assert!(ParkedRequest::Retry(ParkedFilter::default()).validate().is_err());
     }

@@ -277,7 +277,7 @@ fn large_object_failure(shape: &Shape, column: &str) -> Failure {
     );
     Failure::fixable(message).fix(format!(
         "convert the column to text if it still has the type `oid`; then skip the event with \
-         `{PARKED_SKIP} --id ID --reason 'not needed'`, remove its record with `DELETE FROM pgoutbox.parked \
+         `{PARKED_SKIP} --id ID --reason 'WHY'`, remove its record with `DELETE FROM pgoutbox.parked \
          WHERE id = 'ID' AND fate = 'skipped' AND code = 'large_object'`, and send its converted row with \
          `{RESEND} --id ID`"
     ))

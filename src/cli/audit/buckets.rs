@@ -63,7 +63,7 @@ impl AuditArgs {
             // so these rows are too new.
             format!("once all relays of the group have passed their offsets: `{AUDIT} --resend`")
         } else if has_resendable_rows {
-            format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason 'not needed'`")
+            format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")
         } else {
             "insert the rows again with version 1 UUIDs, and delete the originals".to_owned()
         };

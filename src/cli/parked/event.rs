@@ -147,7 +147,7 @@ fn suggested_commands(event: &ParkedEventSummary) -> Vec<(&'static str, String)>
     let table = qualified_name(&event.schema, &event.table);
     let selection = ["--table", &table, "--id", &event.id];
     let retry = PARKED_RETRY.with_args(selection);
-    let skip = PARKED_SKIP.with_args(selection) + " --reason 'not needed'";
+    let skip = PARKED_SKIP.with_args(selection) + " --reason 'WHY'";
     match event.state {
         // Skipping helps only if the event itself is the problem, rather than its destination or an
         // earlier event.

@@ -11,7 +11,7 @@ use crate::cli::output_failure;
 use crate::cli::screen::{print_line, print_note};
 use crate::config::Config;
 use crate::postgres::store::extra_row::incomplete::IncompleteEntry;
-use crate::primitives::advice::RESEND;
+use crate::primitives::advice::{RESEND, require_reason};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -71,7 +71,8 @@ impl ResendArgs {
 
         let remaining = self.selected_entries(jobs).await?.len();
         let fix = format!(
-            "bring the consumers up to date, for example with a new event for each key, then `{RESEND} --dismiss --reason 'consumers are up to date'`"
+            "bring the consumers up to date, for example with a new event for each key, then `{}`",
+            self.dismiss_command()
         );
         match first_failure {
             Some(failure) if failure.known_fix().is_some() => Err(failure),
@@ -85,6 +86,19 @@ impl ResendArgs {
         }
     }
 
+    /// Returns the command that dismisses the selected entries, and no others.
+    fn dismiss_command(&self) -> String {
+        let mut arguments = vec!["--dismiss"];
+        if let Some(table) = &self.table {
+            arguments.extend(["--table", table.as_str()]);
+        }
+        if let Some(key) = &self.key {
+            arguments.extend(["--key", key.as_str()]);
+        }
+        arguments.extend(["--reason", "WHY"]);
+        RESEND.with_args(arguments)
+    }
+
     /// Removes the selected entries from the list, and prints them with the operator's reason.
     pub(super) async fn dismiss_incomplete_keys(
         &self,
@@ -92,10 +106,7 @@ impl ResendArgs {
         config: &Config,
         reason: &str,
     ) -> Result<(), Failure> {
-        if reason.trim().is_empty() {
-            return Err(Failure::configuration("a reason is required to dismiss incomplete keys")
-                .fix("give a reason, such as `--reason 'consumer rebuilt'`"));
-        }
+        require_reason(reason, "dismiss incomplete keys", "consumer rebuilt")?;
 
         let entries = self.selected_entries(jobs).await?;
         if entries.is_empty() {

@@ -94,7 +94,7 @@ impl IncompleteStatus {
             String::new()
         };
 
-        let dismiss = format!("`{RESEND} --dismiss --reason 'consumers are up to date'`");
+        let dismiss = format!("`{RESEND} --dismiss --reason WHY`");
         // Another resend can deliver the missing events, with two exceptions: the routes changed
         // during the resend (`Rerouted`), or the row of the key's newest event was deleted.
         let fix = if self.0.iter().any(|it| it.cause.is_repairable()) {

@@ -141,7 +141,7 @@ impl ReceiptStatus {
             if has_more { " and others" } else { "" }
         );
         let fix = format!(
-            "list them with `{AUDIT}`; then `{AUDIT} --resend`, or `{AUDIT} --accept --reason 'not needed'`"
+            "list them with `{AUDIT}`; then `{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"
         );
         (rows > 0).then_some(Advice { cause, fix })
     }

@@ -126,8 +126,7 @@ pub(super) fn hold(
 /// that the command never skips a complete event that waits behind them.
 fn supply_required_column(config: &TableConfig, name: &str) -> String {
     let table = TableName::from(config).to_string();
-    let arguments =
-        ["--table", table.as_str(), "--cause", MISSING_COLUMN_CODE, "--reason", "incomplete"];
+    let arguments = ["--table", table.as_str(), "--cause", MISSING_COLUMN_CODE, "--reason", "WHY"];
     format!(
         "if another column has this value, add `{}: OLD` with that column's name to `former_columns` in {}, and reload the relay; \
          otherwise add `{name}` with a value in every row, and then skip the events that were parked without it with `{}`; \

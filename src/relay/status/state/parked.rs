@@ -198,7 +198,7 @@ impl ObstacleStatus {
         let Some(fix) = &self.fix else { return show_or_skip_fix(&self.event) };
         if self.can_skip && !self.event.is_empty() {
             let skip = PARKED_SKIP.with_args(["--id", self.event.as_str()]);
-            return format!("{fix}; to skip the event: `{skip} --reason 'not needed'`");
+            return format!("{fix}; to skip the event: `{skip} --reason 'WHY'`");
         }
         fix.clone()
     }
@@ -208,7 +208,7 @@ impl ObstacleStatus {
 pub fn show_or_skip_fix(event: &str) -> String {
     let show = PARKED_SHOW.with_args([event]);
     let skip = PARKED_SKIP.with_args(["--id", event]);
-    format!("`{show}`; to skip the event: `{skip} --reason 'not needed'`")
+    format!("`{show}`; to skip the event: `{skip} --reason 'WHY'`")
 }
 
 #[cfg(test)]
@@ -274,7 +274,7 @@ mod tests {
     fn an_obstacle_without_a_fix_suggests_skipping_its_event() {
         // The apostrophe in the ID must be quoted for the shell.
         let obstacle = ObstacleStatus { event: "it's".to_owned(), ..obstacle(2, 2, 1) };
-        insta::assert_snapshot!(obstacle.remediation(), @r#"`pgoutbox parked show "$(printf 'it\047s')"`; to skip the event: `pgoutbox parked skip --id "$(printf 'it\047s')" --reason 'not needed'`"#);
+        insta::assert_snapshot!(obstacle.remediation(), @r#"`pgoutbox parked show "$(printf 'it\047s')"`; to skip the event: `pgoutbox parked skip --id "$(printf 'it\047s')" --reason 'WHY'`"#);
         let fix = "kafka-topics.sh --create".to_owned();
         let obstacle = ObstacleStatus { fix: Some(fix.clone()), ..obstacle };
         assert_eq!(obstacle.remediation(), fix);

@@ -370,7 +370,7 @@ fn held_and_parked_events_are_listed_by_cause() {
     insta::assert_snapshot!(parked_section(&relay), @r"
     waiting     43 events with 2 keys have been parked since 03:11 UTC; see the cause above
                 1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
-                  fix: `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'not needed'`
+                  fix: `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
     waiting     and 3 more causes: `pgoutbox parked list`
     ");
 

@@ -446,7 +446,7 @@ fn dead_events(relay: &RelayStatus) -> Option<Problem> {
         "consumers do not get such an event, and later events of its key are delivered without it";
     let fix = format!(
         "see why each was rejected with `{PARKED_LIST}`; remove that cause and run \
-         `{PARKED_RETRY} --id ID`, which tries its original destination first, or discard the event with `{PARKED_SKIP} --id ID --reason 'not needed'`"
+         `{PARKED_RETRY} --id ID`, which tries its original destination first, or discard the event with `{PARKED_SKIP} --id ID --reason 'WHY'`"
     );
     Some(Problem::new(Kind::DeadEvents, Warning, cause, effect).with_fix(fix))
 }

@@ -109,11 +109,11 @@ fn first_deliveries(relay: &Relay, tenant: char) -> Vec<String> {
 }
 
 /// Waits until the status prints the command that skips the tenant's incomplete events, and
-/// returns that command's arguments.
+/// returns that command's arguments with a reason filled in.
 async fn wait_for_skip_command(relay: &mut Relay, tenant: char) -> String {
-    let skip = format!("--table public.tenant_{tenant} --cause missing_column --reason incomplete");
+    let skip = format!("--table public.tenant_{tenant} --cause missing_column --reason WHY");
     relay.wait_status("the fix", |status| status.to_string().contains(&skip)).await;
-    format!("skip {skip}")
+    format!("skip {}", skip.replace("WHY", "incomplete"))
 }
 
 /// Waits until the status has a problem about a missing column of `table`, and returns its fix.

@@ -92,6 +92,9 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
     outbox.assert_exit_and_output("audit", 1, &["2 in public.outbox"]);
 
     outbox.assert_exit_and_output("audit --accept --reason=", 2, &["a reason is required"]);
+    // The command that the audit suggests does nothing until its reason is filled in.
+    outbox.assert_exit_and_output("audit", 1, &["--accept --reason WHY"]);
+    outbox.assert_exit_and_output("audit --accept --reason WHY", 2, &["replace the placeholder"]);
     outbox.assert_exit_and_output(
         "audit --accept --reason copied --id 3",
         1,

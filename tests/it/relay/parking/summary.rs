@@ -147,10 +147,10 @@ async fn an_id_with_backticks_stays_one_argument() {
         assert_eq!(browser.evaluate(&render_fix_js).await, json!([fix.to_lowercase(), null]));
     }
 
-    // The suggested command works as printed, and skips only the intended event.
+    // With its reason filled in, the suggested command skips only the intended event.
     let shown = run_on_terminal(&settings, "pgoutbox parked show -c orders.yaml 'a`echo b`'");
     let skip = shown.lines().find(|line| line.starts_with("  pgoutbox parked skip")).unwrap();
-    run_on_terminal(&settings, skip);
+    run_on_terminal(&settings, &skip.replace("WHY", "a test"));
     assert_eq!(fixture.database.parked_numbers("skipped").await, [1]);
 }
 

@@ -92,9 +92,10 @@ async fn a_standby_checks_its_token_and_passes_errors_on(server: Server) {
     let (code, body) = protected_standby.post_parked(&request).await.unwrap();
     assert_eq!(code, 401, "{body}");
 
-    // A forwarded request with a blank reason must fail in the same way as a direct one.
+    // A forwarded request with the placeholder as its reason must fail in the same way as a direct
+    // one.
     let id = fixture.database.event_id(1).await;
-    let skip = ["skip", "--id", &id, "--reason", " "];
+    let skip = ["skip", "--id", &id, "--reason", "WHY"];
     let direct = run_parked(&active.settings, &skip);
     let forwarded = run_parked(&protected_standby.settings, &skip);
     assert!(!forwarded.status.success(), "{forwarded:?}");

@@ -124,7 +124,8 @@ async fn retention_keeps_the_rows_of_a_resend_and_a_deleted_row_is_reported() {
     // listed until it is dismissed, and dismissing the unrelated key `b` does not remove it.
     fixture.assert_exit_and_output(1, "resend", "was deleted");
     fixture.assert_exit_and_output(0, "resend --all", "3 of 3 events");
-    fixture.assert_exit_and_output(1, "resend --incomplete", "--dismiss");
+    fixture.assert_exit_and_output(1, "resend --incomplete", "--dismiss --reason WHY");
+    fixture.assert_exit_and_output(2, "resend --dismiss --reason WHY", "replace the placeholder");
     fixture.assert_exit_and_output(
         0,
         "resend --dismiss --key b --reason test",

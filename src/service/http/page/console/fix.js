@@ -12,7 +12,7 @@ import { button, icon } from "./render.js";
 
 const MAX_UNABBREVIATED_LENGTH = 32;
 /** The words that the relay puts into a command where only the operator knows the value. */
-const PLACEHOLDERS = /(?<=--[\w-]+[= ]'?)(QUEUE|KEY|ADMIN|ID)\b/g;
+const PLACEHOLDERS = /(?<=--[\w-]+[= ]'?)(QUEUE|KEY|WHY|ADMIN|ID)\b/g;
 
 /** @type {Set<string>} The element IDs of the unfolded commands. */
 const unfolded = new Set();
