@@ -34,7 +34,8 @@ pub use self::history::Outcome;
 pub use self::record::{StoredRecord, read_record};
 use self::rows::{FoundRows, OutboxRow};
 use super::connection;
-use crate::config::{Config, PostgresConfig};
+use super::table_filter::unknown_table_failure;
+use crate::config::{Config, PostgresConfig, unquoted_table_name};
 use crate::outbox::{Place, Role};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::jobs::schedule::ScheduleTable;
@@ -92,6 +93,8 @@ struct AuditResults {
 /// Returns the state of each event that `target` selects, in `table` or else in all tables. An ID
 /// that is found nowhere gives a single event in the unknown state. `locate` asks the running relay
 /// how many matching events it has in memory.
+///
+/// `table` may be quoted as in the configuration. It must be configured or have stored records.
 pub async fn trace<F>(
     config: &Config<PostgresConfig>,
     target: &TraceSelection,
@@ -124,14 +127,22 @@ where
         });
     }
 
+    let table = table.as_deref().map(unquoted_table_name);
+    let tracer = Tracer { session, relay, shards, views, table, locate_in_memory: locate, audit };
     // A `ParkedFilter` selects events by table and ID. This module uses it for every search, not
     // only for parked events.
-    let table_filter = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
-    let scheduled = find_scheduled(&session, &config.source, target, &table_filter).await;
-    let FoundRows { rows, truncated_tables } =
-        rows::find(&session, &shards, &views, target, &table_filter).await?;
+    let table_filter = ParkedFilter { table: tracer.table.clone(), ..ParkedFilter::default() };
+    if let Some(name) = &tracer.table {
+        let is_configured = config.to_generic().source.has_table(name);
+        if !is_configured && !Box::pin(tracer.has_records(&table_filter)).await? {
+            return Err(unknown_table_failure(name));
+        }
+    }
 
-    let tracer = Tracer { session, relay, shards, views, table, locate_in_memory: locate, audit };
+    let scheduled = find_scheduled(&tracer.session, &config.source, target, &table_filter).await;
+    let FoundRows { rows, truncated_tables } =
+        rows::find(&tracer.session, &tracer.shards, &tracer.views, target, &table_filter).await?;
+
     let mut events = Vec::new();
     for rows_of_table in rows.chunk_by(|a, b| a.table.oid == b.table.oid) {
         events.extend(tracer.trace_rows(rows_of_table).await?);
@@ -214,14 +225,49 @@ fn id_filter(table: &str, ids: &[String]) -> ParkedFilter {
 }
 
 impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<'_, L> {
+    /// Returns whether the table of `filter` has receipts, findings of the audit or parked events.
+    /// These remain after a table is removed from the configuration.
+    async fn has_records(&self, filter: &ParkedFilter) -> Result<bool, Failure> {
+        let is_selected = |name: &str| {
+            let (schema, table) = name.split_once('.').unwrap_or(("", name));
+            filter.includes_table(schema, table)
+        };
+        let sources = self.receipt_sources().await?;
+        let findings = self.audit.as_ref().map_or_default(|audit| audit.unaccounted.as_slice());
+        if sources.iter().any(|it| is_selected(&it.name))
+            || findings.iter().any(|it| is_selected(&it.table))
+        {
+            return Ok(true);
+        }
+
+        for view in &self.views {
+            let slot = &view.stored.row.slot;
+            let (after_place, limit) = (None, 1);
+            let found =
+                parked::find(&self.session, slot, filter, &ParkedState::ALL, after_place, limit)
+                    .await?;
+            if !found.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Traces `rows`, which all belong to one table.
     async fn trace_rows(&self, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
         let Some(first_row) = rows.first() else { return Ok(Vec::new()) };
-        let mut stored = self.trace_stored(rows).await?;
+        let started_at = Timestamp::now();
+        let all_rows = Vec::from_iter(rows);
+        let mut stored = self.trace_stored(&all_rows, /* since */ None).await?;
 
+        let mut unrecorded_rows = Vec::new();
         let mut unsettled_ids = Vec::new();
         for (row, event) in rows.iter().zip(&stored) {
-            if event.is_none() && !row.is_processed {
+            if event.is_some() {
+                continue;
+            }
+            unrecorded_rows.push(row);
+            if !row.is_processed {
                 unsettled_ids.push(row.id.clone());
             }
         }
@@ -229,7 +275,10 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         let in_memory = memory::locate_each(&self.locate_in_memory, &table, &unsettled_ids).await;
         // An event that the relay does not have may have left its memory since the first read.
         if in_memory.values().any(|counts| counts.events + counts.waiting == 0) {
-            stored = self.trace_stored(rows).await?;
+            let later_events = self.trace_stored(&unrecorded_rows, Some(started_at)).await?;
+            for (event, later) in stored.iter_mut().filter(|it| it.is_none()).zip(later_events) {
+                *event = later;
+            }
         }
 
         let events = rows.iter().zip(stored).map(|(row, event)| {
@@ -239,17 +288,28 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
     }
 
     /// Returns what `pgoutbox.parked` and the receipts say about each of `rows`, if anything. The
-    /// rows all belong to one table, whose receipts are scanned once.
-    async fn trace_stored(&self, rows: &[OutboxRow]) -> Result<Vec<Option<TracedEvent>>, Failure> {
+    /// rows all belong to one table, whose receipts are scanned once. `since` is the time of an
+    /// earlier scan that has found none for these rows.
+    async fn trace_stored(
+        &self,
+        rows: &[&OutboxRow],
+        since: Option<Timestamp>,
+    ) -> Result<Vec<Option<TracedEvent>>, Failure> {
         let Some(OutboxRow { table, state, .. }) = rows.first() else { return Ok(Vec::new()) };
 
         let mut parked_events = Vec::new();
-        for row in rows {
+        let mut wanted = Vec::new();
+        for &row in rows {
             let filter = id_filter(&table.name.to_string(), std::slice::from_ref(&row.id));
-            parked_events.push(self.find_parked(&filter, Some(row)).await?.into_values().next());
+            let parked = self.find_parked(&filter, Some(row)).await?.into_values().next();
+            // A row that is certainly parked usually has no receipt, and none can change its state.
+            // Any other row needs a full scan, because a miss would make it unaccounted for.
+            let is_parked = parked.as_ref().is_some_and(|it| it.state == EventState::Parked);
+            let since = since.or(if is_parked { row.created_at } else { None });
+            wanted.push(WantedReceipt { since, ..row.receipt_query() });
+            parked_events.push(parked);
         }
 
-        let wanted: Vec<_> = rows.iter().map(OutboxRow::receipt_query).collect();
         let all_sources = self.receipt_sources().await?;
         let sources = SourceIndex::new(&all_sources, &KnownTables::new(state)).of_table(table);
         let receipts = find_receipts(&self.session, &sources, &wanted).await?;
@@ -375,8 +435,9 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             // Without a row, there is neither a creation time nor a transaction ID (`not_before`)
             // to narrow the search.
             let keys = ids.iter().map(|id| ReceiptKey::new(id.as_bytes(), None));
-            let wanted: Vec<_> =
-                keys.map(|key| WantedReceipt { key, created: None, not_before: None }).collect();
+            let wanted: Vec<_> = keys
+                .map(|key| WantedReceipt { key, created: None, not_before: None, since: None })
+                .collect();
             let found = find_receipts(&self.session, &sources, &wanted).await?;
             let newest =
                 ids.iter().zip(found).max_by_key(|(_, found)| found.last().map(|it| it.at));

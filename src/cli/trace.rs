@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use super::parked::RelayClient;
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, output_failure, runtime};
-use crate::admin::table_filter::require_known_table;
 use crate::admin::trace::{
     EventState, Outcome, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
 };
@@ -55,7 +54,7 @@ pub(super) struct TraceArgs {
     #[arg(long, allow_hyphen_values = true)]
     key: Option<String>,
     /// Search only this table, with or without its schema, or this logical message prefix
-    #[arg(long, value_parser = super::table_name())]
+    #[arg(long)]
     table: Option<String>,
     /// Read each delivered record back from Kafka, including its payload
     #[arg(long)]
@@ -78,10 +77,6 @@ pub(super) fn run(arguments: TraceArgs) -> Result<ExitCode, Failure> {
 
 impl TraceArgs {
     async fn trace_and_print(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
-        if let Some(name) = &self.table {
-            let config = Box::new(config.to_generic());
-            Box::pin(require_known_table(&config, name, /* refresh */ async {})).await?;
-        }
         let target = match &self.key {
             Some(key) => TraceSelection::Key(key.clone()),
             None => TraceSelection::Id(self.id.clone().unwrap_or_default()),

@@ -63,11 +63,19 @@ pub enum FinalOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Via {
-    /// A resend has sent it.
+    /// A resend has sent it to the destination of its route.
     Resend,
+    /// A resend has sent it to another destination, so its consumers did not get it that way.
+    Redirect,
     /// An earlier session had sent it, and this one found it in Kafka. The receipt has the time of
     /// that lookup.
     Lookup,
+}
+
+impl Via {
+    pub const fn is_resend(self) -> bool {
+        matches!(self, Self::Resend | Self::Redirect)
+    }
 }
 
 /// An outcome with the details that many events share.

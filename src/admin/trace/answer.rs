@@ -162,7 +162,7 @@ impl TracedEvent {
 
     /// Describes the event by its receipts. Returns `None` if it has none.
     pub(super) fn with_history(self, history: &History) -> Option<Self> {
-        let deciding = history.deciding()?;
+        let Some(deciding) = history.deciding() else { return self.with_only_copies(history) };
         let Outcome { state, summary, at, is_resend, sink, destination, partition, offset } =
             Outcome::of(deciding);
         let next_step = if state == EventState::Delivered { None } else { self.resend_step() };
@@ -181,6 +181,20 @@ impl TracedEvent {
             reason: deciding.disposition.reason.clone(),
             ..self
         })
+    }
+
+    /// Describes an event whose receipts are all from redirected resends. Returns `None` if it has
+    /// no receipts.
+    fn with_only_copies(self, history: &History) -> Option<Self> {
+        let other_outcomes = history.outcomes_except(/* shown */ None);
+        if other_outcomes.is_empty() {
+            return None;
+        }
+        let event = Self { other_outcomes, next_step: self.resend_step(), ..self };
+        Some(event.with_state(
+            EventState::Unknown,
+            "unknown: its only receipts are those of resends to another destination",
+        ))
     }
 
     /// Adds the outcomes in `history` to an event from `pgoutbox.parked`, except the receipt of the
@@ -236,9 +250,12 @@ impl TracedEvent {
         let selection =
             self.selection_options(audit_finding.map(|it| &it.table).or(self.table.as_ref()));
         let resend = AUDIT.with_args(["--resend"].into_iter().chain(selection));
-        let next_step = match found_at {
+        let next_step = match audit_finding {
             Some(_) if self.has_row => format!("`{resend}`"),
-            Some(_) => format!("its row is gone; `{AUDIT} --accept --reason 'not needed'`"),
+            Some(finding) => {
+                let accept = ["--accept", "--id", &finding.id, "--table", &finding.table];
+                format!("its row is gone; `{} --reason WHY`", AUDIT.with_args(accept))
+            }
             None => format!("`{AUDIT}`, then `{resend}`"),
         };
         let event = Self { at: found_at, next_step: Some(next_step), ..self };

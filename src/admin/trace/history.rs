@@ -48,7 +48,7 @@ impl Outcome {
         let through_sink = sink.as_ref().map_or_default(|name| format!(", through sink `{name}`"));
         let (how, reached_at) = match via {
             None => (String::new(), Some(*at)),
-            Some(Via::Resend) => (", by a resend".to_owned(), Some(*at)),
+            Some(Via::Resend | Via::Redirect) => (", by a resend".to_owned(), Some(*at)),
             Some(Via::Lookup) => {
                 (format!(", before a restart or takeover; the relay found it there at {at}"), None)
             }
@@ -59,7 +59,7 @@ impl Outcome {
             state,
             summary: summarize(&description, by.as_deref(), reason.as_deref()),
             at: reached_at,
-            is_resend: *via == Some(Via::Resend),
+            is_resend: via.is_some_and(Via::is_resend),
             sink: sink.clone(),
             destination: destination.clone(),
             partition: record.map(|it| it.partition),
@@ -83,15 +83,10 @@ impl History {
         Self(distinct)
     }
 
-    /// Returns the receipt that decides the event's state. That is the latest, except that a resend
-    /// to another destination does not replace the delivery to the routed one.
+    /// Returns the receipt that decides the event's state: the latest that is not from a resend to
+    /// another destination.
     pub(super) fn deciding(&self) -> Option<&Receipt> {
-        let routed = self.0.iter().rfind(|receipt| {
-            receipt.disposition.outcome == FinalOutcome::Delivered && !is_resend(receipt)
-        });
-        self.0.iter().rfind(|receipt| {
-            !is_resend(receipt) || routed.is_none_or(|routed| have_same_target(receipt, routed))
-        })
+        self.0.iter().rfind(|receipt| receipt.disposition.via != Some(Via::Redirect))
     }
 
     /// Describes all receipts but `shown`, oldest first.
@@ -114,7 +109,7 @@ impl History {
 }
 
 fn is_resend(receipt: &Receipt) -> bool {
-    receipt.disposition.via == Some(Via::Resend)
+    receipt.disposition.via.is_some_and(Via::is_resend)
 }
 
 fn have_same_target(a: &Receipt, b: &Receipt) -> bool {
@@ -158,11 +153,19 @@ mod tests {
     fn a_resend_replaces_a_delivery_only_at_its_destination() {
         let live = delivery("live", 1, None);
         let again = delivery("live", 2, Some(Via::Resend));
-        let copy = delivery("copy", 3, Some(Via::Resend));
+        let copy = delivery("copy", 3, Some(Via::Redirect));
         assert_eq!(offsets(&[&live, &copy]), [1, 3]);
         assert_eq!(offsets(&[&live, &again, &copy]), [2, 1, 3]);
-        assert_eq!(offsets(&[&copy]), [3]);
         assert!(Outcome::of(&copy).summary.ends_with("offset 3, by a resend"));
+    }
+
+    #[test]
+    fn a_redirected_resend_does_not_make_an_event_delivered() {
+        let copy = delivery("copy", 2, Some(Via::Redirect));
+        let mut dead = delivery("dead", 1, None);
+        dead.disposition.outcome = FinalOutcome::DeadLettered;
+        assert_eq!(offsets(&[&dead, &copy]), [1, 2]);
+        assert_eq!(History::new(vec![copy]).deciding(), None);
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl OutboxRow {
         // earlier row with the same ID. A processed row gets no such bound, because an
         // update after its delivery may have given it a newer `xmin`.
         let not_before = if self.is_processed { None } else { self.xmin };
-        WantedReceipt { key, created: self.created_at, not_before }
+        WantedReceipt { key, created: self.created_at, not_before, since: None }
     }
 }
 

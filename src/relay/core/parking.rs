@@ -305,7 +305,7 @@ impl Parker {
             Origin::Stored { .. } => sabotage::abort_if_active(Fault::DieAfterParkedDelivery),
             // Resent events and lookahead probes have no sequence number, so no confirmation waits
             // for them.
-            Origin::Resent(_) | Origin::LookaheadProbe => {}
+            Origin::Resent { .. } | Origin::LookaheadProbe => {}
         }
         // The event was part of a retry, whose success may allow further ones.
         if origin.retry().is_some() {

@@ -113,6 +113,7 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
         // `into_resent` returns `None` if the operator's redirect names the wrong kind of
         // destination for the sink.
         Routed::Deliver(event) => {
+            let routed_destination = event.destination.clone();
             match event.into_resent(&page.requested_at, page.redirect_to.as_ref()) {
                 // The resender has given up on this event or its key. It submits the event only to
                 // learn which destination lacks it, so nothing is sent.
@@ -125,10 +126,11 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
                     // A resent event does not come from the stream. It gets an artificial place
                     // from a counter, and reserves no window space.
                     let place = Place::new(&transaction, cx.resend_watch.next_number());
+                    let is_redirected = event.destination != routed_destination;
                     let event = Unsettled::new(
                         event,
                         place,
-                        Origin::Resent(ticket),
+                        Origin::Resent { ticket, is_redirected },
                         WindowReservation::default(),
                     );
                     send(cx, parker, ticket, event);

@@ -31,8 +31,9 @@ pub enum Origin {
     Held { number: u64, retry: RetryId },
     /// The event is parked, and was loaded from the store for a retry.
     Stored { retry: RetryId },
-    /// The event belongs to an operator's resend.
-    Resent(ResendTicket),
+    /// The event belongs to an operator's resend. `is_redirected` is set if it goes to another
+    /// destination than that of its route.
+    Resent { ticket: ResendTicket, is_redirected: bool },
     /// The event is a lookahead probe. Its position is never confirmed in this session, so the next
     /// session reads it again, whatever its outcome.
     LookaheadProbe,
@@ -41,7 +42,7 @@ pub enum Origin {
 impl Origin {
     /// Returns the ticket of a resent event, or `None` for any other event.
     pub fn ticket(self) -> Option<ResendTicket> {
-        if let Self::Resent(ticket) = self { Some(ticket) } else { None }
+        if let Self::Resent { ticket, .. } = self { Some(ticket) } else { None }
     }
 
     /// Returns the event's sequence number, or `None` if the confirmed position does not wait for

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::forward::send_to_active_instance;
 use super::{EndpointState, JSON, response};
+use crate::config::unquoted_table_name;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 
@@ -52,6 +53,9 @@ pub(super) async fn respond(
         let mut request: ParkedRequest = read_request(body).await?;
         if let ParkedRequest::Skip { by, .. } = &mut request {
             *by = operator_name(Some(by.as_str()), peer);
+        }
+        if let ParkedRequest::Retry(filter) | ParkedRequest::Skip { filter, .. } = &mut request {
+            filter.table = filter.table.as_deref().map(unquoted_table_name);
         }
         let answer = send_to_active_instance(&status, request, operator_name(None, peer)).await;
         answer.map_err(|failure| (status_code_for(&failure), failure))

@@ -31,6 +31,9 @@ pub struct WantedReceipt {
     /// receipt counts only if a later transaction wrote it. This test is skipped if the
     /// creation times are known to match, or if this is `None`.
     pub not_before: Option<u32>,
+    /// The time from which receipts matter, if the caller can do without older ones. The scan then
+    /// ends soon after it, even if it has found nothing.
+    pub since: Option<Timestamp>,
 }
 
 /// One row of `pgoutbox.receipts`.
@@ -74,6 +77,11 @@ impl WantedReceipt {
 }
 
 impl Search {
+    fn new(wanted: WantedReceipt) -> Self {
+        let written_from = wanted.since.map(|since| since.plus_micros(-LOOKBACK_MICROS));
+        Self { wanted, found: Vec::new(), written_from }
+    }
+
     /// Whether a batch before `cursor` may matter.
     fn continues_before(&self, cursor: Option<ScanPosition>) -> bool {
         match (self.written_from, cursor) {
@@ -89,7 +97,7 @@ impl Search {
         }
         self.found.push((stored.position, receipt.clone()));
 
-        if self.written_from.is_none() && receipt.disposition.via != Some(Via::Resend) {
+        if self.written_from.is_none() && !receipt.disposition.via.is_some_and(Via::is_resend) {
             let (written_at, _) = stored.position;
             let created = self.wanted.created.or(stored.oldest_created).unwrap_or(written_at);
             self.written_from = Some(created.min(written_at).plus_micros(-LOOKBACK_MICROS));
@@ -112,7 +120,7 @@ pub async fn find_receipts(
 ) -> Result<Vec<Vec<Receipt>>, Failure> {
     let mut searches = Vec::new();
     for &wanted in wanted {
-        searches.push(Search { wanted, found: Vec::new(), written_from: None });
+        searches.push(Search::new(wanted));
     }
 
     for source in sources {
@@ -232,4 +240,22 @@ fn parse_batch(row: &SimpleQueryRow) -> Option<StoredBatch> {
             ..ReceiptBatch::default()
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_without_a_receipt_ends_early_only_if_it_has_a_start_time() {
+        let created = Some(Timestamp::from_micros(2 * LOOKBACK_MICROS));
+        let key = ReceiptKey::new(b"1", created);
+        let continues = |since, micros| {
+            let search = Search::new(WantedReceipt { key, created, not_before: None, since });
+            search.continues_before(Some((Timestamp::from_micros(micros), 0)))
+        };
+        assert!(continues(created, LOOKBACK_MICROS));
+        assert!(!continues(created, LOOKBACK_MICROS - 1));
+        assert!(continues(None, 0));
+    }
 }

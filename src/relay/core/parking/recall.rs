@@ -32,7 +32,7 @@ impl Parker {
                 }
                 // A resent event is also recalled if the resend has stopped sending its key, or no
                 // longer wants the event.
-                let Origin::Resent(ticket) = unsettled.origin else { return false };
+                let Origin::Resent { ticket, .. } = unsettled.origin else { return false };
                 resend.must_withhold(ticket, unsettled.event.ordering_key)
             };
             for (event, reason) in sink.take_waiting(must_wait, cx.now.instant) {
@@ -57,7 +57,7 @@ impl Parker {
             // The event is still in the store, so its queue only has to note that it must be loaded
             // again.
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
-            Origin::Resent(ticket) => resend_outcomes::on_blocked(cx, self, ticket, &event),
+            Origin::Resent { ticket, .. } => resend_outcomes::on_blocked(cx, self, ticket, &event),
             // Dropping a lookahead probe loses nothing. A session never confirms what its lookahead
             // has read, so the source will deliver the event again after the session is reopened.
             Origin::LookaheadProbe => {}
@@ -155,7 +155,7 @@ impl Parker {
                     Origin::LookaheadProbe => return true,
                     Origin::Stored { .. } => true,
                     Origin::Held { .. } => may_test_with_held,
-                    Origin::Live { .. } | Origin::Resent(_) => false,
+                    Origin::Live { .. } | Origin::Resent { .. } => false,
                 };
                 if !is_candidate || test_events_left == 0 {
                     return false;

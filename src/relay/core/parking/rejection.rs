@@ -91,7 +91,7 @@ impl Parker {
             return;
         }
         // The policy does not apply to a resent event.
-        if let Origin::Resent(ticket) = unsettled.origin {
+        if let Origin::Resent { ticket, .. } = unsettled.origin {
             return resend_outcomes::on_failure(cx, ticket, &unsettled, failure);
         }
 

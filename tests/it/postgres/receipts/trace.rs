@@ -66,6 +66,10 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
     );
     let (code_without_query, _) = relay.get("/trace").await.unwrap();
     assert_eq!(code_without_query, 400);
+    let (_, body) = relay.get("/trace?id=1&table=public.%22outbox%22").await.unwrap();
+    assert_eq!(serde_json::from_str::<Value>(&body).unwrap()["events"][0]["state"], "delivered");
+    let (code_of_typo, _) = relay.get("/trace?id=1&table=public.outbx").await.unwrap();
+    assert_eq!(code_of_typo, 400);
 
     relay.terminate().await;
     assert_eq!(outbox.traced_state(1), "delivered");

@@ -269,7 +269,10 @@ impl SinkDispatcher {
         // This is the creation time that the outbox row states, if any, as opposed to its commit
         // time.
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
-        let via = origin.ticket().is_some().then_some(Via::Resend);
+        let via = match origin {
+            Origin::Resent { is_redirected: true, .. } => Some(Via::Redirect),
+            _ => origin.ticket().map(|_| Via::Resend),
+        };
         let arrival = Arrival { at: now.wall, record, via };
         receipts.add_acknowledged(&event, created, &self.name, self.sink.cluster(), arrival);
         self.metrics.delivered.inc();
