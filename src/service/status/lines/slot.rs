@@ -3,7 +3,7 @@
 //!
 //! Most values come from the monitor.
 
-use super::{describe_caught_up, is_config_warning, show_or_unknown};
+use super::{is_config_warning, show_or_unknown};
 use crate::postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};
 use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
 use crate::primitives::advice::RECOVER;
@@ -126,19 +126,11 @@ fn show_lag_bytes(bytes: Option<u64>) -> String {
 fn lag_line(status: &StatusSnapshot) -> StatusLine {
     let monitor = &status.monitor;
     let sampled_bytes = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let mut bytes = sampled_bytes.or(status.confirmed_lag_bytes);
-    let mut seconds = monitor.lag.lag_seconds;
-    // The relay has since confirmed all that the sample found it to be behind by.
-    if describe_caught_up(status).is_some() {
-        bytes = Some(0);
-        seconds = Some(0.0);
-    }
-
     let mut amounts = Vec::new();
-    if let Some(bytes) = bytes {
+    if let Some(bytes) = sampled_bytes.or(status.confirmed_lag_bytes) {
         amounts.push(format!("{} of WAL", show_lag_bytes(Some(bytes))));
     }
-    if let Some(seconds) = seconds {
+    if let Some(seconds) = monitor.lag.lag_seconds {
         let at_least = if monitor.is_lag_lower_bound && seconds >= 1.0 { "at least " } else { "" };
         amounts.push(format!("{at_least}{}", show_seconds(seconds)));
     }

@@ -17,7 +17,7 @@ fn a_healthy_relay_takes_six_lines() {
     state       streaming
     events      received unknown, delivered unknown
     waiting     none; caught up with all commits until 03:04:05 UTC
-    lag         0B of WAL and 0s behind the database
+    lag         2KiB of WAL and 250ms behind the database
     sinks       events: connected, delivered 1234567
     ");
 }
