@@ -196,6 +196,8 @@ impl Walk<'_> {
         }
 
         let started = Instant::now();
+        // A count that is too high may pass through the truth, so two samples in a row must agree.
+        let mut previous_match = None;
         loop {
             self.read_available_deliveries()?;
             let mut pending = self.pending_deliveries();
@@ -209,11 +211,13 @@ impl Walk<'_> {
 
             let truth = u64::try_from(pending.len())?;
             let is_enough = count.lowest == truth || count.is_lower_bound;
-            if count.lowest == count.highest && count.highest <= truth && is_enough {
+            let is_match = count.lowest == count.highest && count.highest <= truth && is_enough;
+            if is_match && previous_match == Some(count.highest) {
                 self.totals.add(CHECKS, "waiting counts", 1);
                 return Ok(());
             }
-            if started.elapsed() > self.options.timeout {
+            previous_match = is_match.then_some(count.highest);
+            if !is_match && started.elapsed() > self.options.timeout {
                 return Err(format!("miscount: r{relay} has {truth} events, but {count:?}").into());
             }
             pause_ms(POLL_INTERVAL_MS);
