@@ -29,8 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
 pub use self::answer::{EventState, Trace, TracedEvent};
+pub use self::history::EventOutcome;
 use self::history::History;
-pub use self::history::Outcome;
 pub use self::record::{StoredRecord, read_record};
 use self::rows::{FoundRows, OutboxRow};
 use super::connection;

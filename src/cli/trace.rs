@@ -16,7 +16,7 @@ use super::parked::RelayClient;
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, output_failure, runtime};
 use crate::admin::trace::{
-    EventState, Outcome, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
+    EventOutcome, EventState, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
 };
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::Failure;
@@ -213,7 +213,7 @@ fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
     lines
 }
 
-fn outcome_line(outcome: &Outcome) -> StatusLine {
+fn outcome_line(outcome: &EventOutcome) -> StatusLine {
     let time = outcome.at.map_or_default(|at| format!("{at}: "));
     StatusLine::new("also", format!("{time}{}", outcome.summary))
 }

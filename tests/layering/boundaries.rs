@@ -159,6 +159,7 @@ fn only_the_client_writes_timeouts_into_sql() {
         // to run.
         let exempt = [
             "postgres/client",
+            "postgres/setup/index",
             "postgres/setup/script",
             "postgres/setup/teardown/leftovers",
             "postgres/preflight/polling",

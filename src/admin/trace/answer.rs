@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use super::StoredRecord;
-use super::history::{History, Outcome};
+use super::history::{EventOutcome, History};
 use super::rows::OutboxRow;
 use crate::postgres::jobs::schedule::{ScheduleTable, ScheduledRow};
 use crate::postgres::store::receipts::UnaccountedRow;
@@ -68,7 +68,7 @@ pub struct TracedEvent {
     /// Whether a resend has brought the event into its state.
     pub is_resend: bool,
     /// What else has happened to the event, oldest first.
-    pub other_outcomes: Vec<Outcome>,
+    pub other_outcomes: Vec<EventOutcome>,
     /// The route, setting or operator that decided not to deliver the event normally.
     pub by: Option<String>,
     /// The error that prevented delivery, or the reason that `by` gave for its decision.
@@ -163,8 +163,8 @@ impl TracedEvent {
     /// Describes the event by its receipts. Returns `None` if it has none.
     pub(super) fn with_history(self, history: &History) -> Option<Self> {
         let Some(deciding) = history.deciding() else { return self.with_only_copies(history) };
-        let Outcome { state, summary, at, is_resend, sink, destination, partition, offset } =
-            Outcome::of(deciding);
+        let EventOutcome { state, summary, at, is_resend, sink, destination, partition, offset } =
+            EventOutcome::of(deciding);
         let next_step = if state == EventState::Delivered { None } else { self.resend_step() };
         Some(Self {
             state,
@@ -200,7 +200,7 @@ impl TracedEvent {
     /// Adds the outcomes in `history` to an event from `pgoutbox.parked`, except the receipt of the
     /// skip or dead letter that its state already describes.
     pub(super) fn with_other_outcomes(self, history: &History) -> Self {
-        let own_receipt = history.deciding().filter(|it| Outcome::of(it).state == self.state);
+        let own_receipt = history.deciding().filter(|it| EventOutcome::of(it).state == self.state);
         Self { other_outcomes: history.outcomes_except(own_receipt), ..self }
     }
 

@@ -9,7 +9,7 @@ use crate::relay::receipt::{Disposition, FinalOutcome, Receipt, Via};
 /// What one receipt says about an event. The fields are those of a
 /// [`TracedEvent`](super::TracedEvent).
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Outcome {
+pub struct EventOutcome {
     pub state: EventState,
     pub summary: String,
     pub at: Option<Timestamp>,
@@ -23,7 +23,7 @@ pub struct Outcome {
 /// The receipts of one event, oldest first, with one for each outcome.
 pub(super) struct History(Vec<Receipt>);
 
-impl Outcome {
+impl EventOutcome {
     pub(super) fn of(Receipt { disposition, at, record, .. }: &Receipt) -> Self {
         let Disposition { outcome, sink, destination, via, by, reason, .. } = disposition;
         let (state, verb) = match outcome {
@@ -90,7 +90,7 @@ impl History {
     }
 
     /// Describes all receipts but `shown`, oldest first.
-    pub(super) fn outcomes_except(&self, shown: Option<&Receipt>) -> Vec<Outcome> {
+    pub(super) fn outcomes_except(&self, shown: Option<&Receipt>) -> Vec<EventOutcome> {
         // The latest outcome that is no resend is certainly that of the latest row with this ID.
         let certain_from = self.0.iter().rposition(|it| !is_resend(it)).unwrap_or(0);
         let mut outcomes = Vec::new();
@@ -98,7 +98,7 @@ impl History {
             if Some(receipt) == shown {
                 continue;
             }
-            let mut outcome = Outcome::of(receipt);
+            let mut outcome = EventOutcome::of(receipt);
             if index < certain_from && !receipt.key.has_time() {
                 outcome.summary.push_str(" (this row, or an earlier one with its ID)");
             }
@@ -146,7 +146,12 @@ mod tests {
         let history = History::new(receipts.iter().copied().cloned().collect());
         let deciding = history.deciding();
         let others = history.outcomes_except(deciding);
-        deciding.map(Outcome::of).into_iter().chain(others).filter_map(|it| it.offset).collect()
+        deciding
+            .map(EventOutcome::of)
+            .into_iter()
+            .chain(others)
+            .filter_map(|it| it.offset)
+            .collect()
     }
 
     #[test]
@@ -156,7 +161,7 @@ mod tests {
         let copy = delivery("copy", 3, Some(Via::Redirect));
         assert_eq!(offsets(&[&live, &copy]), [1, 3]);
         assert_eq!(offsets(&[&live, &again, &copy]), [2, 1, 3]);
-        assert!(Outcome::of(&copy).summary.ends_with("offset 3, by a resend"));
+        assert!(EventOutcome::of(&copy).summary.ends_with("offset 3, by a resend"));
     }
 
     #[test]
@@ -173,7 +178,7 @@ mod tests {
         let live = delivery("live", 1, None);
         let found = delivery("live", 1, Some(Via::Lookup));
         assert_eq!(offsets(&[&live, &live, &found]), [1]);
-        assert_eq!(Outcome::of(&found).at, None);
+        assert_eq!(EventOutcome::of(&found).at, None);
     }
 
     #[test]

@@ -65,7 +65,7 @@ async fn the_web_ui_names_a_failing_webhook_and_its_check_says_what_it_has_teste
     outbox.database.insert("order", "a", 1).await;
     let mut browser = Browser::start().await;
     browser.open(&outbox.settings.web_ui_link()).await;
-    browser.wait_for("#problem", &["Cause in sink out"]).await;
+    browser.wait_for("#problem", &["sink out", "503"]).await;
     browser.show_tab("sinks").await;
     browser.wait_for("#sink-list", &["/ (the sink's URL)"]).await;
 
