@@ -126,7 +126,8 @@ pub struct ReceiptBatch {
     pub settled_from: Timestamp,
     /// The distinct dispositions of the batch's events.
     pub dispositions: Vec<Disposition>,
-    /// The concatenated [`ReceiptKey::to_bytes`] of the events.
+    /// The concatenated [`ReceiptKey::to_bytes`] of the events. The key of a [`Via::Redirect`] is
+    /// [inverted](ReceiptKey::inverted).
     pub keys: Vec<u8>,
     /// The rest of each receipt, in the order of `keys`. An event has three or four unsigned
     /// LEB128 numbers:
@@ -198,6 +199,14 @@ impl ReceiptKey {
         self.id == other.id && (self.time_digest == other.time_digest || is_time_unknown)
     }
 
+    /// Returns the key under which the receipt of a [`Via::Redirect`] is stored. The audit of every
+    /// release takes a row's own key as proof of its outcome, which a copy elsewhere is not.
+    /// Inverting the result restores the key.
+    #[must_use]
+    pub const fn inverted(self) -> Self {
+        Self { id: !self.id, ..self }
+    }
+
     /// Returns the stored form: the ID's digest and then the time's, both big-endian.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let [a, b, c, d, e, f, g, h] = self.id.to_be_bytes();
@@ -220,6 +229,10 @@ impl Disposition {
     pub fn new(outcome: FinalOutcome, by: Option<String>, reason: Option<String>) -> Self {
         Self { outcome, sink: None, destination: None, cluster: None, via: None, by, reason }
     }
+
+    pub fn is_redirect(&self) -> bool {
+        self.via == Some(Via::Redirect)
+    }
 }
 
 impl ReceiptBatch {
@@ -227,7 +240,9 @@ impl ReceiptBatch {
     pub fn receipts(&self) -> impl Iterator<Item = Receipt> {
         let entries = ReceiptKey::unpack(&self.keys).zip(self.decode_details());
         entries.map_while(|(key, (index, at, record))| {
-            Some(Receipt { key, disposition: self.dispositions.get(index)?.clone(), at, record })
+            let disposition = self.dispositions.get(index)?.clone();
+            let key = if disposition.is_redirect() { key.inverted() } else { key };
+            Some(Receipt { key, disposition, at, record })
         })
     }
 
@@ -396,6 +411,7 @@ impl Receipts {
             _ => None,
         };
 
+        let key = if disposition.is_redirect() { key.inverted() } else { key };
         batch.keys.extend_from_slice(&key.to_bytes());
         batch.encode_details(index, settled_at, record);
         self.count += 1;

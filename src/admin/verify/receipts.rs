@@ -137,7 +137,8 @@ impl Comparison<'_> {
                 // Decode only the stored batches that contain a wanted key.
                 let useful =
                     page.iter().filter(|(_, batch)| ReceiptKey::unpack(&batch.keys).any(is_wanted));
-                for receipt in useful.flat_map(|(_, batch)| batch.receipts()) {
+                let receipts = useful.flat_map(|(_, batch)| batch.receipts());
+                for receipt in receipts.filter(|it| !it.disposition.is_redirect()) {
                     for (index, event) in wanted.get(&receipt.key.id).into_iter().flatten() {
                         let Some((current_topic, _)) =
                             self.partitions.topic_and_partition(event.partition_index)

@@ -68,10 +68,12 @@ impl WantedReceipt {
     /// first, to avoid reading `keys`.
     fn candidate_batches_sql(&self) -> String {
         format!(
-            // The server searches the bytes of `keys` for the 64-bit digest of the event's ID.
-            "CASE WHEN {} NOT BETWEEN oldest_created AND newest_created THEN false ELSE position(decode('{:016x}', 'hex') IN keys) > 0 END",
+            // The server searches the bytes of `keys` for the 64-bit digest of the event's ID, and
+            // for the inverted one of a redirected resend.
+            "CASE WHEN {} NOT BETWEEN oldest_created AND newest_created THEN false ELSE position(decode('{:016x}', 'hex') IN keys) > 0 OR position(decode('{:016x}', 'hex') IN keys) > 0 END",
             time_literal(self.created),
-            self.key.id
+            self.key.id,
+            self.key.inverted().id
         )
     }
 }

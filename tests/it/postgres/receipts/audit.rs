@@ -21,6 +21,7 @@ use crate::support::{Relay, Server, skip_parked, wait_until};
 in_fast_suite!(an_attached_partition_is_kept_reported_and_resent);
 on_postgres!(
     a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted,
+    a_redirected_resend_does_not_account_for_a_row,
     a_receipt_of_another_tenant_proves_nothing,
     a_partition_is_dropped_only_if_its_rows_have_receipts,
     a_listed_row_survives_revoked_grants_and_a_new_id_type,
@@ -109,6 +110,32 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
     outbox.assert_exit_and_output("audit", 0, &[]);
     outbox.clean_until_remaining_ids("").await;
     outbox.assert_exit_and_output("trace 2", 0, &["accepted as undelivered", "copied"]);
+}
+
+async fn a_redirected_resend_does_not_account_for_a_row(server: Server) {
+    let mut outbox = Outbox::create_with_ddl(server, ", PRIMARY KEY (id)", "").await;
+    outbox.set_source_option("mode", "table");
+    outbox.init().await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+    outbox.insert(1, "order", "a").await;
+    outbox.assert_exit_and_output("wait", 0, &[]);
+    outbox.run_sql("INSERT INTO outbox (id, aggregate_type, payload, xid) SELECT 2, 'order', '2', xid FROM outbox").await;
+
+    outbox.assert_exit_and_output("resend --id 2 --to-topic copy", 0, &[]);
+    // The copy's receipt is stored once `trace` shows it.
+    let has_copy = |trace: &serde_json::Value| {
+        trace["events"][0]["other_outcomes"][0]["destination"] == "copy"
+    };
+    wait_until("the copy's receipt", async || {
+        let trace = outbox.command_json("trace 2");
+        has_copy(&trace).then_some(())
+    })
+    .await;
+    outbox.clean_until_remaining_ids("2").await;
+    outbox.assert_exit_and_output("audit", 1, &["2 in public.outbox"]);
+
+    outbox.assert_exit_and_output("audit --resend", 0, &["1 event"]);
+    outbox.clean_until_remaining_ids("").await;
 }
 
 async fn a_receipt_of_another_tenant_proves_nothing(server: Server) {
