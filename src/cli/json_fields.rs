@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use self::list::{Entries, assert_matches_list, member_paths, read_list};
-use crate::admin::trace::{Outcome, StoredRecord, TracedEvent};
+use crate::admin::trace::{EventOutcome, StoredRecord, TracedEvent};
 use crate::admin::verify::migration::{
     Difference, DifferenceSummary, MigrationReport, RecordExample,
 };
@@ -133,7 +133,7 @@ fn cleaning_report() -> CleaningReport {
 
 fn traced_event() -> TracedEvent {
     let mut event = TracedEvent::default();
-    event.other_outcomes = vec![Outcome::default()];
+    event.other_outcomes = vec![EventOutcome::default()];
     event.deliver_at = Some(String::new());
     event.record_error = Some(String::new());
     event.record = Some(StoredRecord {
