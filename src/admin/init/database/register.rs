@@ -92,7 +92,10 @@ impl Init<'_> {
         let existing = self.decide_existing_rows_of(added, self.options.backfill).await?;
         let removed = self.describe_pruned_tables(&known_state, &catalog).await;
         if !removed.is_empty() {
-            let warning = format!("`--prune` will remove {}", removed.join("; and "));
+            let warning = format!(
+                "`--prune` will remove {}; a running relay then reconnects, and a standby may take over",
+                removed.join("; and ")
+            );
             // The countdown that lets the operator cancel runs only for the first shard.
             let skips_countdown = self.options.has_consent || source.sharding.own_shard.index > 0;
             self.observer.warn_before_change(&warning, skips_countdown)?;
@@ -131,14 +134,17 @@ impl Init<'_> {
         let mut lines = Vec::new();
         let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
         for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
+            let table = catalog.unconfigured.get(oid);
+            // After a rename, the stored name can be that of another table, which stays.
+            let name = table.map_or(&entry.name, |it| &it.name);
             // `count_in` takes a list, which here has this one table, or none if it was dropped.
-            let table = Vec::from_iter(catalog.unconfigured.get(oid).cloned());
+            let tables = Vec::from_iter(table.cloned());
             let unprocessed =
-                UnprocessedRows::count_in(session, &config.source, state, table).await;
-            let mut line = format!("table {} from the relay state", entry.name);
+                UnprocessedRows::count_in(session, &config.source, state, tables).await;
+            let mut line = format!("table {name} from the relay state");
             if !unprocessed.is_empty() {
                 line += &format!(
-                    ", which leaves {} unsent; to send all its rows, configure it again and run `{INIT} --existing send`",
+                    ", with {} not known to be delivered; if consumers lack any, configure it again and send all its rows with `{INIT} --existing send`",
                     unprocessed.describe_count()
                 );
             }

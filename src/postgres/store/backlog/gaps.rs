@@ -145,8 +145,8 @@ impl State {
     /// its name, and is relayed without waiting for those rows.
     pub fn superseded_table_fix(table: &Table) -> String {
         format!(
-            "list `{}` in `source.postgres.tables`, which sends its rows after newer events of their keys, \
-             or stop relaying it with `{INIT} --prune`",
+            "list `{}` in `source.postgres.tables`, which sends these rows, perhaps again, after newer events of their keys; \
+             or, if consumers have them all, retire the table with `{INIT} --prune`",
             table.name
         )
     }
@@ -210,8 +210,13 @@ impl State {
     ) -> (String, String) {
         let reason = "it is not in this relay's configuration";
         match self.entry(table.oid) {
+            // A slot still streams the rows that were written under the configured name, but the
+            // table's progress stopped at the rename and does not record that.
             Some(entry) if entry.is_superseded => (
-                format!("{reason}, because `{}` has replaced it", entry.name),
+                format!(
+                    "`{}` has replaced it; these rows may have arrived already, but the relay has no record of that",
+                    entry.name
+                ),
                 Self::superseded_table_fix(table),
             ),
             Some(entry) if catalog.missing_tables(source).any(|name| name == entry.name) => (

@@ -59,7 +59,7 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
     state       streaming, with 1000 gaps
     critical    the slot has a gap of 0 unprocessed rows (and 999 more gaps)
                   since: 1970-01-01 00:00 UTC
-                  effect: these rows are not delivered until an operator acts
+                  effect: these rows count as undelivered until an operator acts
                   fix: `pgoutbox recover`
                   detail: added late
     gaps        table `a.denied` has a gap of unknown size: added late

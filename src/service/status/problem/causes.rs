@@ -533,7 +533,7 @@ fn most_urgent_gap(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem>
         Some(_) if tables_need_no_operator => {
             (Critical, "its rows are backfilled, but those that were deleted are lost")
         }
-        Some(_) => (Critical, "these rows are not delivered until an operator acts"),
+        Some(_) => (Critical, "these rows count as undelivered until an operator acts"),
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
     };
     let problem = Problem::new(Kind::Gap, severity, cause, effect).stating(gap.failure.clone());

@@ -14,6 +14,7 @@ scenarios!(
     a_streamed_table_that_stays_configured_comes_first,
     a_polled_table_that_stays_configured_comes_first,
     a_second_replacement_before_the_backfill_names_its_fix,
+    the_old_table_is_reported_and_pruned_under_its_new_name,
 );
 
 const REPLACE_OUTBOX: &str = "ALTER TABLE outbox RENAME TO outbox_old;
@@ -108,5 +109,33 @@ async fn a_second_replacement_before_the_backfill_names_its_fix(
     drop(relay);
     fixture.set_source_option("tables", json!(["public.outbox", "public.middle"]));
     let relay = Relay::start(&fixture.settings);
+    expect_first_deliveries(&relay, &[1, 2, 3]).await
+}
+
+/// The slot delivers event 1 after its table was replaced, so the table's progress does not cover
+/// it. Neither the status nor `init --prune` may call it unsent, or name the live table as removed.
+async fn the_old_table_is_reported_and_pruned_under_its_new_name(
+    fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    fixture.run_sql(REPLACE_OUTBOX).await;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    fixture.insert_event(2).await;
+    let mut relay = Relay::start(&fixture.settings);
+    expect_first_deliveries(&relay, &[1, 2]).await?;
+    relay
+        .wait_status("the old table's gap", |status| {
+            status["monitor"]["gaps"].to_string().contains("may have arrived already")
+        })
+        .await;
+
+    let (succeeded, output) = fixture.try_admin_command(&fixture.settings, &["init", "--prune"]);
+    assert!(succeeded, "{output}");
+    let removal =
+        "table public.outbox_old from the relay state, with 1 row not known to be delivered";
+    assert!(output.contains(removal), "{output}");
+
+    fixture.insert_event(3).await;
     expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
