@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::outbox::{OutboxEvent, Place, Position, Transaction, Value};
+use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Place, Position, Transaction, Value};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::WindowReservation;
@@ -121,14 +121,17 @@ pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
 /// Estimates which stored events are in doubt when a session begins at `start`, because the store
 /// does not record that.
 ///
-/// A queue whose first event was rejected as invalid is ignored, because that outcome is certain.
-/// After any other failure, such as a timeout, the broker may have the event. All stored events
-/// from the start of the oldest such queue onward are therefore assumed to be in doubt.
+/// A queue whose first event was rejected as invalid, or held back for a missing column, is
+/// ignored, because that outcome is certain. After any other failure, such as a timeout, the broker
+/// may have the event. All stored events from the start of the oldest such queue onward are
+/// therefore assumed to be in doubt.
 pub(super) fn stored_events_in_doubt(content: &StoreContent, start: Position) -> InDoubtEvents {
-    let starts_with_invalid_event = |queue: &ParkedQueueSummary| {
-        queue.refusal.as_ref().is_some_and(|rejection| rejection.failure.is_caused_by_event())
+    let has_certain_outcome = |queue: &ParkedQueueSummary| {
+        queue.refusal.as_ref().is_some_and(|Refusal { failure, .. }| {
+            failure.is_caused_by_event() || failure.error_code() == Some(MISSING_COLUMN_CODE)
+        })
     };
-    let other_queues = content.queues.iter().filter(|queue| !starts_with_invalid_event(queue));
+    let other_queues = content.queues.iter().filter(|queue| !has_certain_outcome(queue));
 
     let mut in_doubt = InDoubtEvents::default();
     if let Some(first) = other_queues.map(|queue| queue.first).min() {
