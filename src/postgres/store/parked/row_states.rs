@@ -15,7 +15,9 @@ use super::erasure::{ROW_DELETED, may_have_aggregate};
 use super::outbox_row::{escaped_forms_sql, stored_ids_sql};
 use super::stored::IS_ERASED;
 use super::text::{TextEncoding, unescape};
-use crate::outbox::{OutboxEvent, Place, Role, Transaction, time_micros, types};
+use crate::outbox::{
+    MISSING_COLUMN_CODE, OutboxEvent, Place, Role, RoleSource, Transaction, time_micros, types,
+};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::postgres::table::Table;
@@ -181,9 +183,10 @@ impl RowStates {
         let id_value = stored_value_sql(&table.id_column);
         let sql = format!(
             "SELECT id, aggregate_id, {created}, fate, CASE WHEN {IS_ERASED} THEN class END, {id_value}, is_escaped, {}
-             FROM pgoutbox.parked WHERE {} AND {condition}",
+             FROM pgoutbox.parked WHERE {} AND {condition} AND NOT {}",
             erasure_columns_sql(),
-            belongs_to_table_sql(slot, table)
+            belongs_to_table_sql(slot, table),
+            is_superseded_sql(table)
         );
 
         let mut states = Self::default();
@@ -259,6 +262,28 @@ impl RowStates {
         let stored = row.text(Role::Id).and_then(|id| self.0.get(id));
         stored.map_or(&[], Vec::as_slice)
     }
+}
+
+/// Returns an SQL condition for the skipped events that were parked before `table` had a payload.
+/// It is never NULL.
+///
+/// An operator skips such an event to make way for its completed row, which a backfill sends. The
+/// skip therefore does not apply to that row.
+fn is_superseded_sql(table: &Table) -> String {
+    let payload = match table.shape.role(Role::Payload) {
+        RoleSource::Column(index) => table.shape.columns.get(*index),
+        _ => None,
+    };
+    let Some(payload) = payload else { return "false".to_owned() };
+
+    // An event that has the payload under a former name is complete.
+    let mut names = vec![escaped_forms_sql(&payload.name)];
+    names.extend(table.config.former_columns.values().flatten().map(|it| escaped_forms_sql(it)));
+    format!(
+        "((fate = 'skipped' AND NOT {IS_ERASED} AND code = '{MISSING_COLUMN_CODE}'
+           AND NOT (column_names && ARRAY[{}]::text[])) IS TRUE)",
+        names.join(", ")
+    )
 }
 
 /// Returns the select list for [`Erasure::parse`]. An erased event keeps only its ID and its

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::admin::setup::check;
-use crate::support::{Database, Relay, Server, Settings, code_spans, run_parked_ok, wait_until};
+use crate::support::{
+    Database, Relay, Server, Settings, code_spans, run_parked, run_parked_ok, wait_until,
+};
 
 on_postgres!(
     a_streamed_tenant_without_a_header_column_waits_alone,
@@ -341,11 +343,25 @@ async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have
         // Three complete events wait behind the two incomplete ones, and must not be skipped.
         tenants.wait_for_parked(tenant, 5).await;
         tenants.deliver(&relay, &format!("a_after_{tenant}")).await;
-        run_parked_ok(&tenants.settings, &Vec::from_iter(skip.split(' ')));
+        let output = run_parked(&tenants.settings, &Vec::from_iter(skip.split(' ')));
+        let warnings = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success(), "{warnings}");
+        assert!(!warnings.contains("may already have reached the broker"), "{warnings}");
 
         wait_for_event(&relay, &ids[2]).await;
         assert_eq!(printed_ids(&relay, tenant), ids);
     }
+
+    // The skip of an incomplete event does not apply to its completed row.
+    let arguments = ["--table", "public.tenant_p", "--id", "p1", "--only", "--dry-run"];
+    wait_until("a plan that resends the row", async || {
+        let resend = || Relay::command(&tenants.settings, "resend", &arguments);
+        let output = tokio::task::block_in_place(resend);
+        let plan = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!plan.contains("an operator has skipped"), "{plan}");
+        output.status.success().then_some(())
+    })
+    .await;
 }
 
 async fn tenants_that_are_added_during_a_gap_do_not_stop_a_running_relay(server: Server) {
