@@ -22,7 +22,7 @@ use crate::config::{Config, FleetConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::report::finding::{Finding, Level};
-use crate::service::status::{Problem, ProblemKind};
+use crate::service::status::{Attention, Problem, ProblemKind};
 
 /// How long to wait for the status of a running relay.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,7 +117,7 @@ fn check_directory(directory: &Path, json: bool) -> Result<ExitCode, Failure> {
 }
 
 /// Returns the current problems of this configuration's relay, or none if it does not answer on
-/// this host.
+/// this host. If a standby answers, they include those of the active instance.
 async fn fetch_relay_problems(config: &Config) -> Vec<Problem> {
     let Some(status) = configured_status(config, STATUS_TIMEOUT).await else { return Vec::new() };
 
@@ -128,7 +128,12 @@ async fn fetch_relay_problems(config: &Config) -> Vec<Problem> {
     let is_configured_relay = status.name == config.name
         && status.relay.consumer_group.as_deref() == config.source.group()
         && status.relay.slot.as_ref().is_none_or(|it| Some(it) == slot);
-    if is_configured_relay { status.problems } else { Vec::new() }
+    if !is_configured_relay {
+        return Vec::new();
+    }
+    let mut problems = status.problems;
+    problems.extend(status.attention.iter().filter_map(Attention::to_active_problem));
+    problems
 }
 
 pub(super) fn print_findings(findings: &[Finding], json: bool) -> io::Result<()> {

@@ -143,6 +143,24 @@ impl Attention {
         }
     }
 
+    /// Returns the entry as a problem, if it is one that another, active instance has reported.
+    pub fn to_active_problem(&self) -> Option<Problem> {
+        self.instance.as_ref()?;
+        Some(Problem {
+            kind: self.kind?,
+            subject: self.subject.clone(),
+            severity: self.severity,
+            cause: self.cause.clone(),
+            effect: self.effect.clone()?,
+            since: self.since?,
+            fix: self.fix.clone()?,
+            detail: self.detail.clone(),
+            alerts: self.alerts.clone(),
+            runbook: self.runbook.clone(),
+            failures: self.failures.clone(),
+        })
+    }
+
     /// Adapts an entry from the report of the active instance `name` for this instance's list.
     fn of_active_instance(self, name: &str) -> Self {
         // The report does not include `failures`, so one is rebuilt from the entry's cause and

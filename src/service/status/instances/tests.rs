@@ -57,6 +57,19 @@ fn a_standby_shows_the_problems_of_the_active_instance_but_does_not_count_them()
 }
 
 #[test]
+fn a_standby_gives_check_the_problems_of_the_active_instance() {
+    let mut active = status("a", State::Streaming, /* is_active */ true);
+    active.relay.parked.dead = 1;
+    let active = active.diagnosed();
+    assert!(active.attention.iter().all(|entry| entry.to_active_problem().is_none()));
+
+    let standby = StatusSnapshot { active: ActiveStatus::of(&active), ..standby() }.diagnosed();
+    let problem = standby.attention[0].to_active_problem().unwrap();
+    assert_eq!(problem.kind, ProblemKind::DeadEvents);
+    assert!(problem.finding().message.starts_with("on the active instance `a`: "));
+}
+
+#[test]
 fn a_standby_shows_the_figures_of_the_active_instance_or_none() {
     let full_text = |status: &StatusSnapshot| {
         Vec::from_iter(status_lines(status, None).into_iter().map(|line| line.text)).join("\n")
