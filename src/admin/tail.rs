@@ -96,6 +96,7 @@ async fn stream_from_temporary_slot(
         required_columns: report.required_columns,
         catalog: catalog.into(),
         table_names: Default::default(),
+        outbox_oids: Default::default(),
         copied_rows: Default::default(),
         partitions: report.coverage.map_or_default(|it| it.partitions),
         check_interval: config.monitor.interval,

@@ -155,6 +155,8 @@ pub struct Table {
     /// Whether the table was added to the publication by a later transaction than the one that
     /// created it.
     pub is_published_late: bool,
+    /// Whether the slot sends all its rows under its own OID, and none under a relative's.
+    pub is_streamed_as_itself: bool,
 }
 
 impl Table {

@@ -127,6 +127,7 @@ impl Postgres {
                 Protocol::V1
             },
             table_names: table_names.clone(),
+            outbox_oids: report.view.as_ref().map_or_default(|it| it.state.outbox_oids(&source)),
             settings: self.settings.clone(),
             application_name,
             source,

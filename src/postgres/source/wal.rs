@@ -34,7 +34,7 @@ mod relation;
 mod start;
 mod reader;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -104,6 +104,9 @@ pub struct Subscription {
     /// The names of the configured tables at the start, by OID, against which a rename is
     /// detected. It is empty if the session stores no progress.
     pub table_names: HashMap<u32, TableName>,
+    /// The OIDs of the tables that the stored state has under a configured name, including those
+    /// that were renamed aside.
+    pub outbox_oids: BTreeSet<u32>,
     /// The descriptions of the tables at the start. The reader looks up any table that is missing.
     pub catalog: Arc<Catalog>,
     /// Collects the rows that may have moved between partitions, for the audit.

@@ -47,8 +47,8 @@ impl State {
         state
     }
 
-    /// Registers new tables, removes dropped ones, and pins those that have changed or that this
-    /// configuration does not read.
+    /// Registers new tables, removes dropped ones, and pins those that have changed or whose rows
+    /// this configuration may skip.
     pub fn reconcile(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember_configured_tables(source);
         // Remember each dropped table, so that the audit does not credit its receipts to another
@@ -113,7 +113,13 @@ impl State {
                 continue;
             }
             if self.successor(catalog, oid).is_some() {
+                let is_still_streamed = self.is_still_streamed(source, catalog, oid);
                 self.supersede(oid);
+                if is_still_streamed {
+                    // A check between the rename and the successor's creation may have pinned it.
+                    self.edit_entry(oid, |entry| entry.pin = None);
+                    continue;
+                }
             }
             // If the stored name is still configured but no longer leads to this OID, the table was
             // renamed.

@@ -6,15 +6,20 @@
 //! follow newer events of their keys. It is superseded at once if a slot delivers its rows, or if
 //! an earlier version of pgoutbox has already read the successor.
 //!
+//! In WAL mode, a replaced table follows the shared progress for as long as it stays published, so
+//! that its last rows count as processed once they are delivered. A row that is written under its
+//! new name halts the reader, and so keeps that progress from passing it.
+//!
 //! The successor's pin also names the replaced table as its *predecessor*. That makes the successor
 //! wait in two other cases. In WAL mode, it waits for the predecessor's events in the
 //! slot (`source::progress::successors`). When polling, it waits for a predecessor that is still
 //! configured, under its new name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Repair, Source, State};
 use crate::config::{PostgresConfig, SourceMode};
+use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, Table};
 
 impl State {
@@ -65,6 +70,34 @@ impl State {
             return None;
         }
         catalog.tables.values().find(|table| table.name == *name).map(AsRef::as_ref)
+    }
+
+    /// Returns the OIDs of the tables whose stored name is configured, whatever their name is now.
+    /// The WAL reader must not ignore their rows, because the shared progress may apply to them.
+    pub fn outbox_oids(&self, source: &PostgresConfig) -> BTreeSet<u32> {
+        let is_configured = |name: &TableName| source.table(&name.schema, &name.table).is_some();
+        let entries = self.registry.tables.iter().filter(|(_, entry)| is_configured(&entry.name));
+        entries.map(|(oid, _)| *oid).collect()
+    }
+
+    /// Whether the shared progress is true of the replaced table `oid`: the slot has every row that
+    /// was unprocessed at the rename or written since, and the reader delivers it or halts at it.
+    pub(super) fn is_still_streamed(
+        &self,
+        source: &PostgresConfig,
+        catalog: &Catalog,
+        oid: u32,
+    ) -> bool {
+        let Some((entry, table)) = self.entry(oid).zip(catalog.get(oid)) else { return false };
+        let is_streaming = source.mode == SourceMode::Wal && self.checkpoint.source == Source::Slot;
+        let was_always_covered =
+            table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
+        // Once a table is superseded, its pin says that this proof has failed before, or that an
+        // earlier release has streamed past the table.
+        let has_no_gap =
+            entry.pin.as_ref().is_none_or(|pin| pin.is_rename_only && !entry.is_superseded);
+        // The reader ignores rows that arrive under the OID of an unconfigured relative.
+        is_streaming && was_always_covered && has_no_gap && table.is_streamed_as_itself
     }
 
     /// Pins a replaced table until the poller reads it. Its cursors stay valid, so a restart does

@@ -478,6 +478,7 @@ impl TableDescription {
         // These record how the publication covers the table; see `Table::fingerprint`.
         let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
         let coverage_xids = family.as_ref().map_or_default(Family::catalog_writer_xids);
+        let is_streamed_as_itself = family.as_ref().is_some_and(Family::is_streamed_as_itself);
         let mut filter = family.and_then(|family| family.row_filter);
 
         let mut config = source.table(&name.schema, &name.table).unwrap_or_default();
@@ -563,6 +564,7 @@ impl TableDescription {
             fingerprint,
             coverage_xids,
             is_published_late,
+            is_streamed_as_itself,
         }
     }
 }

@@ -165,6 +165,15 @@ impl Family {
         if self.has_all_tables() { !is_listed || self.has_included_ancestor() } else { is_listed }
     }
 
+    /// Whether the slot sends every row of the table under the table's own OID, and none under that
+    /// of a parent, partition or child.
+    pub fn is_streamed_as_itself(&self) -> bool {
+        let is_partitioned = self.table.kind == RelationKind::Partitioned;
+        self.ancestors.is_empty()
+            && self.children.is_empty()
+            && (!is_partitioned || self.is_via_root())
+    }
+
     pub(super) fn has_all_tables(&self) -> bool {
         self.publication.as_ref().is_some_and(|publication| publication.has_all_tables)
     }

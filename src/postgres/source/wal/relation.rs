@@ -89,10 +89,14 @@ impl Relations {
     }
 
     /// Classifies the relation by a Relation message, which applies to all its later rows.
-    pub(super) fn on_relation_message(&mut self, relation: Relation) {
+    /// `checked` is the catalog of the tracker's last check.
+    pub(super) fn on_relation_message(&mut self, relation: Relation, checked: Option<&Catalog>) {
         debug!(schema = relation.schema, table = relation.name, "relation");
         let table = self.find_config(&relation);
         let kind = match &table {
+            None if self.was_outbox(relation.id, checked) => {
+                TableKind::Unidentified(relation.clone())
+            }
             // A table of scheduled events has an outbox's columns, but its rows are not events
             // until they are moved to the outbox.
             None if is_schedule_table(&relation.schema, &relation.name) => TableKind::Ignored,
@@ -134,7 +138,7 @@ impl Relations {
             // again.
             UnconfiguredTable::PartOf(root) => {
                 self.partitions.insert(table_name(&relation), root);
-                self.on_relation_message(relation);
+                self.on_relation_message(relation, /* checked */ None);
                 return;
             }
             UnconfiguredTable::Unrelated => TableKind::Ignored,
@@ -143,17 +147,22 @@ impl Relations {
         self.kinds.insert(relation.id, kind);
     }
 
+    /// Whether the relay knows this OID as an outbox table. Its rows may have neither a configured
+    /// name nor an outbox's columns, but must not be ignored, or they could count as processed.
+    fn was_outbox(&self, id: u32, checked: Option<&Catalog>) -> bool {
+        let Subscription { table_names, outbox_oids, catalog, .. } = &*self.subscription;
+        let is_new = catalog.get(id).is_none() && checked.is_some_and(|it| it.get(id).is_some());
+        table_names.contains_key(&id) || outbox_oids.contains(&id) || is_new
+    }
+
     /// Whether the relation may be an outbox table although its name is not configured. That is so
-    /// if it has the OID of a configured table, or the columns that the configuration requires.
-    /// Columns can be renamed, so having the current columns of an outbox table counts too.
+    /// if it has the columns that the configuration requires. Columns can be renamed, so having the
+    /// current columns of an outbox table counts too.
     fn may_be_outbox(&self, relation: &Relation) -> bool {
         // A configuration with an empty schema describes logical messages, not a table.
         let mut tables =
             self.subscription.source.table_configs().filter(|table| !table.schema.is_empty());
-        // The OID is needed because old rows of a configured table may have neither its current
-        // name nor its current columns.
-        self.subscription.table_names.contains_key(&relation.id)
-            || tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
+        tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
             || self
                 .catalog
                 .tables

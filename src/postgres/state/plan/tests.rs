@@ -7,9 +7,9 @@ use std::sync::Arc;
 use serde_json::json;
 
 use self::Fact::{
-    Columnless, FiltersOrigin, HasExtent, HasGrantWait, HasHazard, HasRowSecurity, MatchesPattern,
-    NotGranted, NotPinned, PinnedForPoll, PinnedForRename, Polls, Renamed, Replaced, Requested,
-    Superseded, Unguarded, Unordered, Unpublished,
+    Columnless, FiltersOrigin, HasExtent, HasGrantWait, HasHazard, HasRelative, HasRowSecurity,
+    MatchesPattern, NotGranted, NotPinned, PinnedForPoll, PinnedForRename, Polls, Renamed,
+    Replaced, Requested, Superseded, Unguarded, Unordered, Unpublished,
 };
 use super::*;
 use crate::config::{Config, SourceMode};
@@ -30,6 +30,8 @@ enum Fact {
     /// The relay's role lacks `SELECT` on the table.
     NotGranted,
     HasRowSecurity,
+    /// The slot sends some of its rows under the OID of a parent, partition or child.
+    HasRelative,
     /// The table has none of the columns of an event.
     Columnless,
     /// The table has no order column.
@@ -149,8 +151,32 @@ fn a_polling_relay_finishes_a_replaced_table_until_it_is_superseded() {
     assert_plan(&[Polls, Renamed, Replaced, Superseded], "Unconfigured");
 }
 
-/// Asserts that the `Debug` text of the plan starts with `expected`.
-#[track_caller]
+#[test]
+fn a_replaced_table_follows_the_shared_progress_only_while_the_slot_has_all_its_rows() {
+    let follows = |facts: &[Fact]| {
+        let source = source_with(facts);
+        let mut catalog = Catalog::of([]);
+        add_table(&mut catalog, &source, OID, &[facts, &[Renamed]].concat());
+        if facts.contains(&Replaced) {
+            add_table(&mut catalog, &source, SUCCESSOR_OID, &[]);
+        }
+        let mut state = state_with(facts);
+        state.reconcile(&source, &catalog);
+        state.pin_of(OID).is_none()
+    };
+    assert!(follows(&[Replaced, NotPinned]));
+    assert!(follows(&[Replaced, NotPinned, MatchesPattern]));
+    assert!(follows(&[Replaced, NotPinned, Superseded]));
+    assert!(follows(&[Replaced, PinnedForRename]));
+
+    assert!(!follows(&[NotPinned]));
+    assert!(!follows(&[Replaced]));
+    assert!(!follows(&[Replaced, PinnedForRename, Superseded]));
+    assert!(!follows(&[Replaced, NotPinned, Unpublished]));
+    assert!(!follows(&[Replaced, NotPinned, HasRelative]));
+    assert!(!follows(&[Replaced, NotPinned, Polls, Superseded]));
+}
+
 #[test]
 fn only_a_new_and_published_table_proceeds_during_a_gap() {
     let proceeds = |facts: &[Fact], reason: &str| {
@@ -166,6 +192,8 @@ fn only_a_new_and_published_table_proceeds_during_a_gap() {
     assert!(!proceeds(&[], "its publication changed"));
 }
 
+/// Asserts that the `Debug` text of the plan starts with `expected`.
+#[track_caller]
 fn assert_plan(facts: &[Fact], expected: &str) {
     let source = source_with(facts);
     let mut catalog = Catalog::of([]);
@@ -216,6 +244,7 @@ fn add_table(catalog: &mut Catalog, source: &PostgresConfig, oid: u32, facts: &[
     // A table has a fingerprint while the publication covers it. The text is arbitrary, but equals
     // the one in `state_with`, so that the publication counts as unchanged.
     table.fingerprint = (!has(Unpublished)).then(|| "published".to_owned());
+    table.is_streamed_as_itself = !has(HasRelative);
     table.order_column = (!has(Unordered)).then(|| "seq".to_owned());
 }
 

@@ -210,8 +210,8 @@ impl State {
     ) -> (String, String) {
         let reason = "it is not in this relay's configuration";
         match self.entry(table.oid) {
-            // A slot still streams the rows that were written under the configured name, but the
-            // table's progress stopped at the rename and does not record that.
+            // A slot may have streamed rows after the table was pinned, as when the migration also
+            // removed it from the publication. The table's progress does not record that.
             Some(entry) if entry.is_superseded => (
                 format!(
                     "`{}` has replaced it; these rows may have arrived already, but the relay has no record of that",

@@ -52,7 +52,8 @@ impl Reader {
                 // The table or its publication may have changed, so this asks the tracker to check
                 // the catalog.
                 self.progress.on_relation(relation.id);
-                self.relations.on_relation_message(relation);
+                let checked = self.progress.permit().catalog.as_deref();
+                self.relations.on_relation_message(relation, checked);
             }
             Message::Type { id, schema, name } => {
                 self.relations.on_type_message(id, &schema, &name);
