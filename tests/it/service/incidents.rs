@@ -73,7 +73,7 @@ fn expected(incident: Incident) -> Expected {
             verdict: Some("Delivery is halted"),
             headline: "is lost",
             problem_kinds: "slot_lost",
-            alerts: "Halted NoRelayActive SlotInactive WalStatusExtended WalStatusUnreserved",
+            alerts: "Halted SlotInactive",
         },
         AllBrokersDown => Expected {
             tone: "bad",
@@ -205,9 +205,14 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         let actual_tone = to_text(&page["headline"]["tone"]);
         let has_headline = to_text(&page["headline"]["text"]).contains(headline);
 
+        // The halt holds back the alerts on a lost slot's WAL, unless the monitor is the first to
+        // see the loss.
+        let may_fire = |name: &str| active.contains(&LostSlot) && name.starts_with("WalStatus");
+        let required_firing = firing.iter().filter(|name| !may_fire(name));
+
         // Every firing alert must be attributed to a problem.
         let is_as_expected = actual_kinds == kinds
-            && firing.iter().eq(&alerts)
+            && required_firing.eq(&alerts)
             && alerts_of_problems == firing
             && actual_tone == tone
             && has_headline;

@@ -192,7 +192,7 @@ async fn a_parked_event_is_shown_and_the_relay_stays_ready(server: Server) {
     assert_eq!((code, stderr.as_str()), (Some(0), ""), "{stdout}");
     assert_eq!(labeled_value(&stdout, "state"), "streaming");
     assert!(
-        labeled_value(&stdout, "parked").starts_with("1 event has been parked since "),
+        labeled_value(&stdout, "waiting").starts_with("1 event has been parked since "),
         "{stdout}"
     );
     assert_eq!(labeled_value(&stdout, "held by"), "nothing");
