@@ -41,7 +41,7 @@ async fn each_event_goes_to_its_broker_and_the_position_waits_for_both(version: 
     );
 
     let healthy_sink =
-        |name| json!({"name": name, "connected": true, "blocked": [], "delivered": 25});
+        |name| json!({"name": name, "connected": true, "blocked": [], "delivered": 25, "found": 0});
     wait_until("both to have delivered their half", async || {
         (relay.status().await?["sinks"] == json!([healthy_sink("events"), healthy_sink("tasks")]))
             .then_some(())
