@@ -253,7 +253,8 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         browser.wait_for("#sentence", &[headline]).await;
     }
     // The list of problems omits the first, which is the headline.
-    let counts = serde_json::json!([kinds.len().saturating_sub(1), alerts.len()]);
+    let firing_count = page["alerts"].as_array().unwrap().len();
+    let counts = serde_json::json!([kinds.len().saturating_sub(1), firing_count]);
     wait_until("the page to refresh", async || {
         (browser.evaluate(LIST_LENGTHS).await == counts).then_some(())
     })
