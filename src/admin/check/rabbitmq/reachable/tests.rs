@@ -4,6 +4,7 @@
 use serde_json::{Value, from_value, json};
 
 use super::*;
+use crate::report::finding::Level;
 
 fn exchange(name: &str, kind: &str) -> Value {
     json!({"name": name, "type": kind, "durable": true})
@@ -18,18 +19,28 @@ fn binding(source: &str, key: &str, queue: &str) -> Value {
     json!({"source": source, "routing_key": key, "destination": queue, "destination_type": "queue"})
 }
 
-/// Returns the messages of the warnings and notes for the routing keys that begin with `prefix`.
-fn remarks(prefix: &str, exchanges: &[Value], queues: &[Value], bindings: &[Value]) -> Vec<String> {
-    let topology = Topology::new(
+fn topology(exchanges: &[Value], queues: &[Value], bindings: &[Value]) -> Topology {
+    Topology::new(
         from_value(json!(exchanges)).unwrap(),
         from_value(json!(queues)).unwrap(),
         from_value(json!(bindings)).unwrap(),
         /* policies */ Vec::new(),
-    );
+    )
+}
+
+/// Returns the errors, warnings and notes for the routing keys that begin with `prefix`.
+fn findings_with_fix(prefix: &str, topology: &Topology) -> Vec<Finding> {
     let key = Name::Partial { prefix: prefix.to_owned(), suffix: String::new() };
-    let reachable = Reachable::find(&topology, &BTreeSet::from([("events".to_owned(), key)]));
-    let findings = reachable.findings("sink `tasks`", &topology).into_iter();
-    findings.filter(|it| it.fix.is_some()).map(|it| it.message).collect()
+    let reachable = Reachable::find(topology, &BTreeSet::from([("events".to_owned(), key)]));
+    let fixes = TopologyFixes::new("http://mq:15672", "/");
+    let findings = reachable.findings("sink `tasks`", topology, &fixes);
+    findings.into_iter().filter(|it| it.fix.is_some()).collect()
+}
+
+/// Returns the messages of [`findings_with_fix`].
+fn remarks(prefix: &str, exchanges: &[Value], queues: &[Value], bindings: &[Value]) -> Vec<String> {
+    let findings = findings_with_fix(prefix, &topology(exchanges, queues, bindings));
+    findings.into_iter().map(|it| it.message).collect()
 }
 
 #[track_caller]
@@ -112,9 +123,22 @@ fn a_queue_whose_policies_are_not_shown_gets_a_note() {
 }
 
 #[test]
-fn a_delayed_topic_exchange_gets_a_note() {
-    let mut delayed = exchange("events", "x-delayed-message");
-    delayed["arguments"] = json!({"x-delayed-type": "topic"});
-    let found = remarks("", &[delayed], &[queue("q", &json!({}))], &[binding("events", "#", "q")]);
-    assert_one_remark(&found, "some versions of the plugin drop");
+fn a_delayed_topic_exchange_is_an_error_only_where_its_bindings_are_ignored() {
+    let findings_for = |wrapped_type: &str, is_broker_affected: bool| {
+        let mut delayed = exchange("events", "x-delayed-message");
+        delayed["arguments"] = json!({"x-delayed-type": wrapped_type});
+        let mut objects =
+            topology(&[delayed], &[queue("q", &json!({}))], &[binding("events", "#", "q")]);
+        objects.ignores_delayed_topic_bindings = is_broker_affected;
+        findings_with_fix("", &objects)
+    };
+    assert_eq!(findings_for("topic", false), Vec::<Finding>::new());
+    assert_eq!(findings_for("fanout", true), Vec::<Finding>::new());
+
+    let found = findings_for("topic", true);
+    let [error] = found.as_slice() else { panic!("{found:#?}") };
+    assert_eq!(error.severity, Level::Error);
+    let fix = error.fix.as_deref().unwrap();
+    assert!(fix.contains(r#"'--arguments={"x-delayed-type":"fanout"}'"#), "{fix}");
+    assert!(fix.contains("--destination-type=exchange --destination=events.topic"), "{fix}");
 }
