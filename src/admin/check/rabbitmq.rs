@@ -85,14 +85,16 @@ pub(super) async fn check(
         }
     };
 
-    findings.extend(Reachable::find(&topology, &entries).findings(&sink.subject, &topology));
+    let fixes = TopologyFixes::of(rabbitmq, server);
+    let reachable = Reachable::find(&topology, &entries);
+    findings.extend(reachable.findings(&sink.subject, &topology, &fixes));
     findings.extend(bindings::check(
         &sink.subject,
         &topology,
         &targets,
         &destinations,
         &optional_destinations(sink, &targets),
-        &TopologyFixes::of(rabbitmq, server),
+        &fixes,
     ));
     let hashed = hashed_routes(&topology, &targets);
     findings.extend(hash_exchange_warnings(sink.config, shapes, &hashed));

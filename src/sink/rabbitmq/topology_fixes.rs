@@ -77,6 +77,38 @@ impl TopologyFixes {
         format!("if a consumer will read this queue, declare it: `{declare}`; {OR_DROP}")
     }
 
+    /// The fix for a delayed exchange that cannot route by topic. The replacements have new names,
+    /// because an application that binds its queues to `exchange` would get every event from a
+    /// fanout exchange of that name.
+    pub fn replace_delayed_topic(&self, exchange: &str) -> String {
+        let delayed = format!("{exchange}.delayed");
+        let topic = format!("{exchange}.topic");
+        let delayed_fields = [
+            ("name", delayed.as_str()),
+            ("type", "x-delayed-message"),
+            ("arguments", r#"{"x-delayed-type":"fanout"}"#),
+        ];
+        let topic_fields = [("name", topic.as_str()), ("type", "topic")];
+        let binding_fields = [
+            ("source", delayed.as_str()),
+            ("destination-type", "exchange"),
+            ("destination", topic.as_str()),
+            ("routing-key", "#"),
+        ];
+        let commands = [
+            self.declare_command("exchange", &delayed_fields),
+            self.declare_command("exchange", &topic_fields),
+            self.declare_command("binding", &binding_fields),
+            self.bind_command(&topic, "KEY"),
+        ];
+        format!(
+            "put a delayed fanout exchange in front of a topic exchange, and repeat the last command \
+             for each binding of `{exchange}`: `{}`; then send the events to `{delayed}`, on which \
+             the relay's user needs the configure and write permissions",
+            commands.join("; ")
+        )
+    }
+
     fn bind_command(&self, exchange: &str, binding_key: &str) -> String {
         let fields = [
             ("source", exchange),

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::name::Name;
 use super::queue::Queue;
 use super::reachable::Reachable;
-use super::topology::Topology;
+use super::topology::{Exchange, Topology};
 use crate::config::{Credentials, ManagementConfig, TlsFiles};
 use crate::net::http_client::{HttpError, Peer, encode_url_component};
 use crate::net::password;
@@ -29,6 +29,12 @@ const EXCHANGE_COLUMNS: &str = "name,type,durable,auto_delete,internal,arguments
 /// Otherwise it takes them from the statistics, which are late and may be disabled.
 const FIRST_VERSION_WITH_CURRENT_POLICIES: [u32; 3] = [4, 2, 5];
 
+/// The first version that can store its metadata in Khepri instead of Mnesia.
+const FIRST_VERSION_WITH_KHEPRI: [u32; 2] = [3, 13];
+
+/// The first version on which RabbitMQ's own plugin for delayed exchanges does not start.
+const FIRST_VERSION_WITHOUT_MNESIA: [u32; 2] = [4, 3];
+
 /// The largest page that the API allows.
 const PAGE_SIZE: usize = 500;
 
@@ -41,6 +47,12 @@ struct Page<T> {
 #[derive(Deserialize)]
 struct Overview {
     rabbitmq_version: String,
+}
+
+#[derive(Deserialize)]
+struct FeatureFlag {
+    name: String,
+    state: String,
 }
 
 /// The response of the health check for alarms.
@@ -85,7 +97,16 @@ pub(super) async fn read_objects(
         Err(failure) => return Err(failure),
     };
     let bindings = Vec::new();
-    Ok(Topology::new(exchanges, queues, bindings, policies))
+    let mut topology = Topology::new(exchanges, queues, bindings, policies);
+
+    // Khepri indexes topic bindings only for exchanges whose own type is `topic`, and the plugin
+    // looks up a delayed exchange's bindings in that index.
+    let has_delayed_topic = topology.exchanges.values().any(Exchange::is_delayed_topic);
+    if has_delayed_topic && can_run_delay_plugin_on_khepri(&broker.rabbitmq_version) {
+        let flags: Vec<FeatureFlag> = api.get("/api/feature-flags").await?;
+        topology.ignores_delayed_topic_bindings = uses_khepri(&flags);
+    }
+    Ok(topology)
 }
 
 /// Adds to `topology` the bindings of the exchanges that messages to `entries` can reach. `unread`
@@ -117,10 +138,23 @@ pub(super) async fn read_bindings(
     }
 }
 
-/// Whether `version`, such as `4.3.0-rc.1`, is at least [`FIRST_VERSION_WITH_CURRENT_POLICIES`].
+/// Whether `version` is at least [`FIRST_VERSION_WITH_CURRENT_POLICIES`].
 fn shows_current_policies(version: &str) -> bool {
-    let numbers = version.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok());
-    numbers.ge(FIRST_VERSION_WITH_CURRENT_POLICIES)
+    version_numbers(version).ge(FIRST_VERSION_WITH_CURRENT_POLICIES)
+}
+
+fn can_run_delay_plugin_on_khepri(version: &str) -> bool {
+    version_numbers(version).ge(FIRST_VERSION_WITH_KHEPRI)
+        && version_numbers(version).lt(FIRST_VERSION_WITHOUT_MNESIA)
+}
+
+/// Returns the leading numbers of a version such as `4.3.0-rc.1`.
+fn version_numbers(version: &str) -> impl Iterator<Item = u32> {
+    version.split(['.', '-', '+']).map_while(|number| number.parse().ok())
+}
+
+fn uses_khepri(flags: &[FeatureFlag]) -> bool {
+    flags.iter().any(|flag| flag.name == "khepri_db" && flag.state == "enabled")
 }
 
 pub(super) struct ManagementApi<'a> {
@@ -229,5 +263,21 @@ mod tests {
     fn statistics_are_omitted_only_where_the_policies_remain() {
         let versions = ["3.13.7", "4.2.4", "4.2.5", "4.10.0-rc.1", ""];
         assert_eq!(versions.map(shows_current_policies), [false, false, true, true, false]);
+    }
+
+    #[test]
+    fn the_delay_plugin_can_run_on_khepri_from_3_13_to_4_2() {
+        let versions = ["3.12.14", "3.13.0", "4.2.9", "4.3.0-rc.1", ""];
+        assert_eq!(versions.map(can_run_delay_plugin_on_khepri), [false, true, true, false, false]);
+    }
+
+    #[test]
+    fn khepri_is_used_only_if_its_own_flag_is_enabled() {
+        let flag = |name: &str, state: &str| FeatureFlag {
+            name: name.to_owned(),
+            state: state.to_owned(),
+        };
+        assert!(uses_khepri(&[flag("khepri_db", "enabled")]));
+        assert!(!uses_khepri(&[flag("khepri_db", "disabled"), flag("quorum_queue", "enabled")]));
     }
 }

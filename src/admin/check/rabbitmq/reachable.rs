@@ -8,6 +8,7 @@ use super::name::Name;
 use super::queue::Queue;
 use super::topology::{Exchange, Reach, Topology};
 use crate::report::finding::Finding;
+use crate::sink::rabbitmq::TopologyFixes;
 
 /// The part of a [`Topology`] that a sink's events can reach.
 #[derive(Debug, Default)]
@@ -73,14 +74,19 @@ impl Reachable {
         found
     }
 
-    /// Returns a warning for each way to lose events, and a note for whatever is not checked.
+    /// Returns a finding for each way to lose events, and a note for whatever is not checked.
     /// `subject` names the sink in each finding.
-    pub(super) fn findings(&self, subject: &str, topology: &Topology) -> Vec<Finding> {
+    pub(super) fn findings(
+        &self,
+        subject: &str,
+        topology: &Topology,
+        fixes: &TopologyFixes,
+    ) -> Vec<Finding> {
         let mut findings = Vec::new();
         for exchange in self.exchanges.iter().filter_map(|name| topology.exchanges.get(name)) {
             findings.extend(transient_exchange_warning(subject, exchange));
             findings.extend(header_type_warnings(subject, topology, &exchange.name));
-            findings.extend(delayed_topic_note(subject, exchange));
+            findings.extend(delayed_topic_error(subject, topology, exchange, fixes));
             findings.extend(hidden_policy_note(subject, topology, exchange));
         }
 
@@ -215,19 +221,22 @@ fn header_type_warnings(subject: &str, topology: &Topology, exchange: &str) -> V
     findings
 }
 
-/// Notes a bug of the delayed exchange's plugin (its issue 323), which the bindings do not reveal.
-fn delayed_topic_note(subject: &str, exchange: &Exchange) -> Option<Finding> {
-    if !exchange.is_delayed_topic() {
+/// Reports a delayed exchange that stores events, and then drops them whatever its bindings are.
+fn delayed_topic_error(
+    subject: &str,
+    topology: &Topology,
+    exchange: &Exchange,
+    fixes: &TopologyFixes,
+) -> Option<Finding> {
+    if !exchange.is_delayed_topic() || !topology.ignores_delayed_topic_bindings {
         return None;
     }
     let message = format!(
-        "delayed exchange `{}` has the type `topic`, with which some versions of the plugin drop \
-         every event",
+        "delayed exchange `{}` loses every delayed event: with the metadata store Khepri, RabbitMQ \
+         ignores the bindings of an exchange that has `x-delayed-type: topic`",
         exchange.name
     );
-    let fix = "send a test event; if it does not arrive, use `direct` or `fanout` as \
-               `x-delayed-type`";
-    Some(Finding::ok(subject, message).fix(fix))
+    Some(Finding::error(subject, message).fix(fixes.replace_delayed_topic(&exchange.name)))
 }
 
 /// Notes that the policy of `exchange`, which may give it an alternate exchange, is unknown.

@@ -65,6 +65,9 @@ pub(super) struct Policy {
 pub(super) struct Topology {
     pub(super) exchanges: BTreeMap<String, Exchange>,
     pub(super) queues: BTreeMap<String, Queue>,
+    /// Whether the broker ignores the bindings of the delayed exchanges that wrap the type
+    /// `topic`. It is false if there is no such exchange.
+    pub(super) ignores_delayed_topic_bindings: bool,
     /// The bindings, keyed by the name of their source exchange.
     bindings: BTreeMap<String, Vec<Binding>>,
     /// The alternate exchange that each readable policy sets, if any, keyed by the policy's name.
