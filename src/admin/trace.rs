@@ -242,7 +242,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
         for view in &self.views {
             let slot = &view.stored.row.slot;
-            let (after_place, limit) = (None, 1);
+            let after_place = None;
+            let limit = 1;
             let found =
                 parked::find(&self.session, slot, filter, &ParkedState::ALL, after_place, limit)
                     .await?;

@@ -204,7 +204,8 @@ impl Walk<'_> {
             pending.retain(|&(owner, _)| owner == relay);
             // A new session can read delivered events again, and those wait too.
             let is_same_session = self.describe_sessions(relay) == sessions;
-            let Some(count) = self.read_waiting_count(relay).filter(|_| is_same_session) else {
+            let count = if is_same_session { self.read_waiting_count(relay) } else { None };
+            let Some(count) = count else {
                 self.totals.add(EXEMPTIONS, "waiting count: not comparable", 1);
                 return Ok(());
             };

@@ -35,7 +35,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             let slot = &view.stored.row.slot;
             for filter in &filters {
                 let states = [ParkedState::Parked, ParkedState::Halted];
-                let (after_place, limit) = (None, 1);
+                let after_place = None;
+                let limit = 1;
                 let mut found =
                     parked::find(&self.session, slot, filter, &states, after_place, limit).await?;
                 let Some(oldest) = found.pop() else { continue };

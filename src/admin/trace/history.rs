@@ -113,8 +113,8 @@ fn is_resend(receipt: &Receipt) -> bool {
 }
 
 fn have_same_target(a: &Receipt, b: &Receipt) -> bool {
-    let (a, b) = (&a.disposition, &b.disposition);
-    a.sink == b.sink && a.destination == b.destination
+    a.disposition.sink == b.disposition.sink
+        && a.disposition.destination == b.disposition.destination
 }
 
 /// Whether `receipt` records the same outcome as `earlier`: it was written twice, or a later

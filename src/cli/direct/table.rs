@@ -128,7 +128,7 @@ impl DiscoveredSetup {
         if is_standard {
             // The event type is not a standard role, so its column may still have to be guessed.
             let has_default_type = has_default_columns(table, &[Role::EventType]);
-            let event_type = guess.column(Role::EventType).filter(|_| !has_default_type);
+            let event_type = if has_default_type { None } else { guess.column(Role::EventType) };
             if let Some(column) = event_type {
                 print_step("guessed", &format!("table {}: event_type = {column}", table.name));
             }

@@ -60,7 +60,10 @@ impl StoredState {
     /// `member`, unless that is `member` itself. The file need not exist.
     pub fn other_member(&self, member: &FleetMember) -> Option<FleetMember> {
         // A state that was restored from a dump names the relay of another database.
-        let deployment = self.recorded_deployment().filter(|_| self.is_trusted)?;
+        if !self.is_trusted {
+            return None;
+        }
+        let deployment = self.recorded_deployment()?;
         let owner = FleetMember::new(&member.directory, deployment.relay_name.as_deref()?).ok()?;
         (owner.name != member.name).then_some(owner)
     }

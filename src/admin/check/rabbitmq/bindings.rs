@@ -206,7 +206,7 @@ fn truncate_with_count(mut findings: Vec<Finding>) -> Vec<Finding> {
         && let Some(last) = findings.last().cloned()
     {
         // A note is labeled as one only if it has a fix.
-        let fix = last.fix.clone().filter(|_| last.severity == Level::Ok);
+        let fix = if last.severity == Level::Ok { last.fix.clone() } else { None };
         findings.push(Finding { message: format!("and {more} more like these"), fix, ..last });
     }
     findings

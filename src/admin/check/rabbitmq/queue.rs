@@ -153,7 +153,10 @@ impl Queue {
     /// Returns the exchange to which the queue publishes the messages that it would otherwise
     /// drop. A stream has none.
     pub(super) fn dead_letter_exchange(&self) -> Option<&str> {
-        self.setting("dead-letter-exchange")?.as_str().filter(|_| self.kind != "stream")
+        if self.kind == "stream" {
+            return None;
+        }
+        self.setting("dead-letter-exchange")?.as_str()
     }
 
     /// Returns the routing key of the dead letters, or `None` if they keep their own.
