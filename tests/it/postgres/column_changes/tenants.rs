@@ -23,6 +23,7 @@ on_postgres!(
     streamed_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     polled_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have_one,
+    a_skipped_event_is_not_resent_after_its_payload_is_renamed,
     tenants_that_are_added_during_a_gap_do_not_stop_a_running_relay,
     a_tenant_without_an_order_column_is_backfilled_once_it_has_a_payload,
     a_parked_event_survives_the_deletion_of_its_row_during_the_survey,
@@ -334,7 +335,7 @@ async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have
     for (tenant, add_column) in [('i', add_id), ('p', add_payload)] {
         let table = format!("public.tenant_{tenant}");
         assert_eq!(first_marked(&table).await, None);
-        let skip = wait_for_skip_command(&mut relay, tenant).await;
+        wait_for_skip_command(&mut relay, tenant).await;
         tenants.run(add_column).await;
         let ids = [1, 2, 3].map(|number| format!("{tenant}{number}"));
         let columns = "id, aggregate_type, aggregate_id, payload";
@@ -343,6 +344,8 @@ async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have
         // Three complete events wait behind the two incomplete ones, and must not be skipped.
         tenants.wait_for_parked(tenant, 5).await;
         tenants.deliver(&relay, &format!("a_after_{tenant}")).await;
+        // An operator who first looks after the migration needs the command too.
+        let skip = wait_for_skip_command(&mut relay, tenant).await;
         let output = run_parked(&tenants.settings, &Vec::from_iter(skip.split(' ')));
         let warnings = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.success(), "{warnings}");
@@ -360,6 +363,32 @@ async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have
         let plan = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(!plan.contains("an operator has skipped"), "{plan}");
         output.status.success().then_some(())
+    })
+    .await;
+}
+
+/// The event lacks only a header's column, so its skip applies to its row.
+async fn a_skipped_event_is_not_resent_after_its_payload_is_renamed(server: Server) {
+    let routes = json!([{"topic": "events", "headers": {"area": "${region}"}}]);
+    let tenants = Tenants::new(server, "wal", routes).await;
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    tenants.run(&(tenants.create_sql("b", "") + &tenants.publish_sql("b"))).await;
+    wait_for_hold(&mut relay, "tenant_b", "warning").await;
+    tenants.run(&insert_sql("b1")).await;
+    tenants.wait_for_parked('b', 1).await;
+    tenants.deliver(&relay, "a1").await;
+    run_parked_ok(&tenants.settings, &["skip", "--id", "b1", "--reason", "test order"]);
+
+    tenants.run("ALTER TABLE tenant_b ADD region text").await;
+    tenants.deliver(&relay, "b2").await;
+    tenants.run("ALTER TABLE tenant_b RENAME payload TO body").await;
+
+    let arguments = ["--table", "public.tenant_b", "--id", "b1", "--dry-run"];
+    wait_until("a plan that leaves the row out", async || {
+        let resend = || Relay::command(&tenants.settings, "resend", &arguments);
+        let output = tokio::task::block_in_place(resend);
+        let plan = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        plan.contains("1 event that an operator has skipped").then_some(())
     })
     .await;
 }
