@@ -278,6 +278,8 @@ fn is_superseded_sql(table: &Table) -> String {
 
     // An event that has the payload under a former name is complete.
     let mut names = vec![escaped_forms_sql(&payload.name)];
+    let before_renames = table.resolver.history().former_names(&payload.name);
+    names.extend(before_renames.into_iter().map(escaped_forms_sql));
     names.extend(table.config.former_columns.values().flatten().map(|it| escaped_forms_sql(it)));
     format!(
         "((fate = 'skipped' AND NOT {IS_ERASED} AND code = '{MISSING_COLUMN_CODE}'
