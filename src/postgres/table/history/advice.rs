@@ -7,7 +7,7 @@ use super::used::{Purpose, UsedName};
 use crate::config::{FormerColumns, TableConfig};
 use crate::outbox::{ColumnHold, MISSING_COLUMN_CODE};
 use crate::postgres::replication::quote::TableName;
-use crate::primitives::advice::PARKED_SKIP;
+use crate::primitives::advice::{PARKED_SKIP, RESEND};
 use crate::primitives::failure::Failure;
 
 const CHANGED_KEY_WARNING: &str = " (events whose key has changed are not kept in order)";
@@ -94,6 +94,12 @@ pub(super) fn hold(
         ColumnProblem::Unknown { predecessor: None } if *purpose == Purpose::Required => {
             supply_required_column(config, name)
         }
+        // Only a table of a pattern has its events parked without an ID or payload.
+        ColumnProblem::NotInRow { predecessor: None }
+            if *purpose == Purpose::Required && config.pattern.is_some() =>
+        {
+            replace_incomplete_events(config, name)
+        }
         ColumnProblem::Unknown { predecessor: None } => add_columns(&table, problems, &apply),
         ColumnProblem::Ambiguous { other_name, .. } => format!(
             "if each row has this value in the column that was then called `{name}`, {apply}; if it is now in `{other_name}`, \
@@ -122,19 +128,38 @@ pub(super) fn hold(
 /// Returns the instructions for a table that has never had the ID or payload column `name`.
 ///
 /// Such a table is pinned, so its rows are read again once it has the column. The events that were
-/// parked without the value would keep those rows waiting. They are selected by their cause, so
-/// that the command never skips a complete event that waits behind them.
+/// parked without the value would keep those rows waiting.
 fn supply_required_column(config: &TableConfig, name: &str) -> String {
-    let table = TableName::from(config).to_string();
-    let arguments = ["--table", table.as_str(), "--cause", MISSING_COLUMN_CODE, "--reason", "WHY"];
     format!(
         "if another column has this value, add `{}: OLD` with that column's name to `former_columns` in {}, and reload the relay; \
          otherwise add `{name}` with a value in every row, and then skip the events that were parked without it with `{}`; \
          the relay sends their rows instead, so only the event of a row that was deleted is lost",
         yaml_name(name),
         tables_entry(config),
-        PARKED_SKIP.with_args(arguments)
+        skip_incomplete_command(config)
     )
+}
+
+/// Returns the instructions for events that were parked before their table got the ID or payload
+/// column `name`.
+fn replace_incomplete_events(config: &TableConfig, name: &str) -> String {
+    format!(
+        "if an older column has this value, add `{}: OLD` with that column's name to `former_columns` in {}, and reload the relay; \
+         otherwise give `{name}` a value in every row, and then skip the events that were parked without it with `{}`; \
+         if the table never had that column before, the relay sends their rows instead, and otherwise you must send them with `{RESEND}`; \
+         the event of a row that was deleted is lost",
+        yaml_name(name),
+        tables_entry(config),
+        skip_incomplete_command(config)
+    )
+}
+
+/// Returns the command that skips the table's events which lack a column. It selects them by their
+/// cause, so that it never skips a complete event that waits behind them.
+fn skip_incomplete_command(config: &TableConfig) -> String {
+    let table = TableName::from(config).to_string();
+    let arguments = ["--table", table.as_str(), "--cause", MISSING_COLUMN_CODE, "--reason", "WHY"];
+    PARKED_SKIP.with_args(arguments)
 }
 
 /// Returns the instruction to add the columns that `table` has never had. `accept_null` is the
