@@ -163,7 +163,8 @@ where
     }
 
     // A failure to read the schedule tables is only a warning if the event was found elsewhere.
-    let is_found = |event: &TracedEvent| event.state != EventState::Unknown || event.has_row;
+    let is_found =
+        |event: &TracedEvent| event.outcome.state != EventState::Unknown || event.has_row;
     let scheduled = match scheduled {
         Err(failure) if events.iter().any(is_found) => {
             warn!(%failure, "scheduled events are not listed");
@@ -305,7 +306,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             let parked = self.find_parked(&filter, Some(row)).await?.into_values().next();
             // A row that is certainly parked usually has no receipt, and none can change its state.
             // Any other row needs a full scan, because a miss would make it unaccounted for.
-            let is_parked = parked.as_ref().is_some_and(|it| it.state == EventState::Parked);
+            let is_parked =
+                parked.as_ref().is_some_and(|it| it.outcome.state == EventState::Parked);
             let since = since.or(if is_parked { row.created_at } else { None });
             wanted.push(WantedReceipt { since, ..row.receipt_query() });
             parked_events.push(parked);
@@ -322,7 +324,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             // outdated only if the row has no creation time, because it may then belong to an
             // earlier row with the same ID.
             let current_parked = parked.filter(|parked| {
-                let is_certain = parked.state == EventState::Parked && row.created_at.is_some();
+                let is_certain =
+                    parked.outcome.state == EventState::Parked && row.created_at.is_some();
                 is_certain || !history.deciding().is_some_and(|it| parked.is_superseded_by(it))
             });
             events.push(match current_parked {
@@ -446,7 +449,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             let history = History::new(receipts);
 
             let current_parked = events.remove(&table).filter(|parked| {
-                parked.state == EventState::Parked
+                parked.outcome.state == EventState::Parked
                     || !history.deciding().is_some_and(|it| parked.is_superseded_by(it))
             });
             let event = match current_parked {

@@ -143,7 +143,7 @@ impl TraceArgs {
 
         let is_any_waiting = events
             .iter()
-            .any(|event| matches!(event.state, EventState::InFlight | EventState::NotRead));
+            .any(|event| matches!(event.outcome.state, EventState::InFlight | EventState::NotRead));
         if is_any_waiting
             && let Some(client) = relay_client
             && let Some(lines) = delay_lines(client).await
@@ -189,7 +189,7 @@ fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
     let table_suffix = event.table.as_ref().map_or_default(|name| format!(" in {name}"));
     // A receipt or a parked copy can name the event's table even after its row was deleted.
     let missing_row_suffix = if event.has_row || event.table.is_none() { "" } else { " (no row)" };
-    let tone = match event.state {
+    let tone = match event.outcome.state {
         EventState::Delivered => Tone::Good,
         EventState::Parked | EventState::DeadLettered => Tone::Warning,
         // The row counts as processed but has no receipt, so it may never have been sent.
@@ -199,8 +199,8 @@ fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
     let mut lines =
         vec![StatusLine::new("event", format!("{}{table_suffix}{missing_row_suffix}", event.id))];
     lines.extend(event.created_at.map(|at| StatusLine::new("created", at.to_string())));
-    lines.push(StatusLine::new("state", &event.summary).with_tone(tone));
-    lines.extend(event.at.map(|at| StatusLine::new("since", at.to_string())));
+    lines.push(StatusLine::new("state", &event.outcome.summary).with_tone(tone));
+    lines.extend(event.outcome.at.map(|at| StatusLine::new("since", at.to_string())));
     lines.extend(event.record.iter().flat_map(record_lines));
     lines.extend(
         event

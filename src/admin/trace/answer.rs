@@ -52,21 +52,13 @@ pub struct Trace {
 pub struct TracedEvent {
     pub id: String,
     pub table: Option<String>,
-    pub state: EventState,
-    /// The state and its details in one sentence.
-    pub summary: String,
+    /// The event's current state.
+    #[serde(flatten)]
+    pub outcome: EventOutcome,
     pub next_step: Option<String>,
     /// Whether the event's row still exists, in an outbox table or a schedule table.
     pub has_row: bool,
     pub created_at: Option<Timestamp>,
-    /// When the event reached its state. That is unknown for a delivery that was found in Kafka.
-    pub at: Option<Timestamp>,
-    pub sink: Option<String>,
-    pub destination: Option<String>,
-    pub partition: Option<u32>,
-    pub offset: Option<u64>,
-    /// Whether a resend has brought the event into its state.
-    pub is_resend: bool,
     /// What else has happened to the event, oldest first.
     pub other_outcomes: Vec<EventOutcome>,
     /// The route, setting or operator that decided not to deliver the event normally.
@@ -135,11 +127,15 @@ impl TracedEvent {
         let table = qualified_name(&parked.schema, &parked.table);
         let (behind, blocking_reason) = blocking_event.unzip();
         let show_command = |id: &str| format!("`{}`", PARKED_SHOW.with_args([id]));
-        let event = Self {
-            next_step: Some(show_command(behind.as_deref().unwrap_or(&parked.id))),
+        let outcome = EventOutcome {
             at: parked.skipped_at.or(Some(parked.parked_at)),
             sink: parked.sink,
             destination: Some(parked.destination).filter(|it| !it.is_empty()),
+            ..EventOutcome::default()
+        };
+        let event = Self {
+            outcome,
+            next_step: Some(show_command(behind.as_deref().unwrap_or(&parked.id))),
             by: parked.skipped_by,
             reason: parked.skip_reason.or(blocking_reason.flatten()).or(parked.reason),
             behind,
@@ -163,19 +159,12 @@ impl TracedEvent {
     /// Describes the event by its receipts. Returns `None` if it has none.
     pub(super) fn with_history(self, history: &History) -> Option<Self> {
         let Some(deciding) = history.deciding() else { return self.with_only_copies(history) };
-        let EventOutcome { state, summary, at, is_resend, sink, destination, partition, offset } =
-            EventOutcome::of(deciding);
-        let next_step = if state == EventState::Delivered { None } else { self.resend_step() };
+        let outcome = EventOutcome::of(deciding);
+        let next_step =
+            if outcome.state == EventState::Delivered { None } else { self.resend_step() };
         Some(Self {
-            state,
-            summary,
+            outcome,
             next_step,
-            at,
-            sink,
-            destination,
-            partition,
-            offset,
-            is_resend,
             other_outcomes: history.outcomes_except(Some(deciding)),
             by: deciding.disposition.by.clone(),
             reason: deciding.disposition.reason.clone(),
@@ -200,7 +189,8 @@ impl TracedEvent {
     /// Adds the outcomes in `history` to an event from `pgoutbox.parked`, except the receipt of the
     /// skip or dead letter that its state already describes.
     pub(super) fn with_other_outcomes(self, history: &History) -> Self {
-        let own_receipt = history.deciding().filter(|it| EventOutcome::of(it).state == self.state);
+        let own_receipt =
+            history.deciding().filter(|it| EventOutcome::of(it).state == self.outcome.state);
         Self { other_outcomes: history.outcomes_except(own_receipt), ..self }
     }
 
@@ -240,7 +230,7 @@ impl TracedEvent {
     /// skipped.
     pub(super) fn is_superseded_by(&self, receipt: &Receipt) -> bool {
         receipt.disposition.outcome == FinalOutcome::Delivered
-            && self.at.is_none_or(|at| receipt.at > at)
+            && self.outcome.at.is_none_or(|at| receipt.at > at)
     }
 
     /// Describes a processed row that lacks its receipt. `audit_finding` is `None` until the audit
@@ -258,7 +248,8 @@ impl TracedEvent {
             }
             None => format!("`{AUDIT}`, then `{resend}`"),
         };
-        let event = Self { at: found_at, next_step: Some(next_step), ..self };
+        let mut event = Self { next_step: Some(next_step), ..self };
+        event.outcome.at = found_at;
         event.with_state(
             EventState::Unaccounted,
             "unaccounted for: it counts as processed, but has no receipt",
@@ -327,9 +318,10 @@ impl TracedEvent {
     }
 
     /// Sets the state, and builds the summary from `description` and the fields `by` and `reason`.
-    fn with_state(self, state: EventState, description: &str) -> Self {
-        let summary = summarize(description, self.by.as_deref(), self.reason.as_deref());
-        Self { state, summary, ..self }
+    fn with_state(mut self, state: EventState, description: &str) -> Self {
+        self.outcome.state = state;
+        self.outcome.summary = summarize(description, self.by.as_deref(), self.reason.as_deref());
+        self
     }
 }
 

@@ -6,13 +6,15 @@ use super::answer::{EventState, summarize};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::{Disposition, FinalOutcome, Receipt, Via};
 
-/// What one receipt says about an event. The fields are those of a
-/// [`TracedEvent`](super::TracedEvent).
+/// A state that an event has reached, with its time and destination.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct EventOutcome {
     pub state: EventState,
+    /// The state and its details in one sentence.
     pub summary: String,
+    /// When the event reached the state. That is unknown for a delivery that was found in Kafka.
     pub at: Option<Timestamp>,
+    /// Whether a resend has brought the event into the state.
     pub is_resend: bool,
     pub sink: Option<String>,
     pub destination: Option<String>,

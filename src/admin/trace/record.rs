@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use tracing::warn;
 
-use super::TracedEvent;
+use super::{EventOutcome, TracedEvent};
 use crate::admin::verify::normalize_id_header;
 use crate::config::{AvroConfig, Config, PostgresConfig, RouteConfig, SinkConfig, TargetConfig};
 use crate::net::registry;
@@ -43,13 +43,13 @@ pub async fn read_record(
     config: &Config<PostgresConfig>,
     event: &TracedEvent,
 ) -> Result<Option<StoredRecord>, Failure> {
-    let TracedEvent {
+    let EventOutcome {
         sink: Some(sink),
         destination: Some(topic),
         partition: Some(partition),
         offset: Some(offset),
         ..
-    } = event
+    } = &event.outcome
     else {
         return Ok(None);
     };
