@@ -1802,6 +1802,33 @@ tests:
       - {eval_time: 9m, alertname: PgoutboxNothingDelivered, exp_alerts: []}
       - {eval_time: 10m15s, alertname: PgoutboxHalted, exp_alerts: []}
       - {eval_time: 10m15s, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
+  - name: a lost slot pages once if the monitor sees it before the relay halts
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_state{job="pgoutbox", instance="a:7432", relay="orders", state="halted"}'
+        values: "0x19 1x20"
+      - series: 'pgoutbox_slot_wal_status{job="pgoutbox", instance="a:7432", relay="orders", status="lost"}'
+        values: "0 1x39"
+    alert_rule_test:
+      - {eval_time: 0m, alertname: PgoutboxHalted, exp_alerts: []}
+      - eval_time: 15s
+        alertname: PgoutboxHalted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders, state: halted}
+            exp_annotations:
+              summary: "orders is halted"
+              description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
+              runbook_url: docs/runbooks/halted.md
+      - {eval_time: 15s, alertname: PgoutboxWalStatusExtended, exp_alerts: []}
+      - {eval_time: 15s, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
+      - eval_time: 9m
+        alertname: PgoutboxHalted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, instance: "a:7432", relay: orders, state: halted}
+            exp_annotations:
+              summary: "orders is halted"
+              description: "Operator action is required, and `pgoutbox status` shows the cause and the fix. Nothing past the error is confirmed."
+              runbook_url: docs/runbooks/halted.md
   - name: a slot that can still be saved pages during a halt
     interval: 15s
     input_series:

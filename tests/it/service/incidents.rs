@@ -205,14 +205,9 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         let actual_tone = to_text(&page["headline"]["tone"]);
         let has_headline = to_text(&page["headline"]["text"]).contains(headline);
 
-        // The halt holds back the alerts on a lost slot's WAL, unless the monitor is the first to
-        // see the loss.
-        let may_fire = |name: &str| active.contains(&LostSlot) && name.starts_with("WalStatus");
-        let required_firing = firing.iter().filter(|name| !may_fire(name));
-
         // Every firing alert must be attributed to a problem.
         let is_as_expected = actual_kinds == kinds
-            && required_firing.eq(&alerts)
+            && firing.iter().eq(&alerts)
             && alerts_of_problems == firing
             && actual_tone == tone
             && has_headline;
@@ -253,8 +248,7 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         browser.wait_for("#sentence", &[headline]).await;
     }
     // The list of problems omits the first, which is the headline.
-    let firing_count = page["alerts"].as_array().unwrap().len();
-    let counts = serde_json::json!([kinds.len().saturating_sub(1), firing_count]);
+    let counts = serde_json::json!([kinds.len().saturating_sub(1), alerts.len()]);
     wait_until("the page to refresh", async || {
         (browser.evaluate(LIST_LENGTHS).await == counts).then_some(())
     })

@@ -335,10 +335,62 @@ fn another_incident_pages_during_a_publication_gap() {
     assert_eq!(rules.pages(&readings), ["PgoutboxHalted"]);
 }
 
+/// Returns the readings of a relay in `state`, whose monitor has seen that the slot is lost.
+fn lost_slot(state: State) -> Readings {
+    let mut readings = halted_with_wal_status(Ownership::Unowned, "lost");
+    readings.relay.state = state;
+    readings
+}
+
 #[test]
-fn a_lost_slot_pages_once() {
-    let readings = halted_with_wal_status(Ownership::Unowned, "lost");
-    assert_eq!(DefaultRules::with("[]").pages(&readings), ["PgoutboxHalted"]);
+fn a_lost_slot_pages_once_whether_the_relay_or_the_monitor_sees_it_first() {
+    let seen_by_relay = halted_with_wal_status(Ownership::Unowned, "reserved");
+    let seen_by_monitor = lost_slot(State::default());
+    let seen_by_both = halted_with_wal_status(Ownership::Unowned, "lost");
+
+    // Either of them can also be the last to see the recovery.
+    for first in [&seen_by_relay, &seen_by_monitor] {
+        for last in [&seen_by_relay, &seen_by_monitor] {
+            let mut rules = DefaultRules::with("[]");
+            let pages = [first, &seen_by_both, last].map(|readings| rules.pages(readings));
+            assert_eq!(pages.concat(), ["PgoutboxHalted"]);
+        }
+    }
+}
+
+#[test]
+fn a_lost_slot_pages_once_with_its_fix_although_the_relay_does_not_halt() {
+    let standby = State::Standby { holder: "another".to_owned() };
+    for state in [State::default(), standby] {
+        let mut readings = lost_slot(state);
+        // The state is newer than the monitor's sample.
+        readings.relay.state_since = Timestamp::from_micros(2);
+        assert_eq!(DefaultRules::with("[]").pages(&readings), ["PgoutboxHalted"]);
+        let fix = readings.explain(AlertMetric::Halted).fix.unwrap();
+        assert!(fix.contains("recover"), "{fix}");
+    }
+}
+
+#[test]
+fn a_slot_that_is_lost_during_a_publication_gap_pages_once() {
+    let mut rules = DefaultRules::with("[]");
+    let mut readings = replaced_table();
+    assert_eq!(rules.pages(&readings), ["PgoutboxPublicationGap"]);
+
+    readings.monitor.slot = lost_slot(State::default()).monitor.slot;
+    assert_eq!(rules.pages(&readings), ["PgoutboxHalted"]);
+}
+
+#[test]
+fn a_lost_slot_that_has_been_replaced_since_the_sample_does_not_page_again() {
+    let mut rules = DefaultRules::with("[]");
+    let mut readings = lost_slot(State::default());
+    assert_eq!(rules.pages(&readings), ["PgoutboxHalted"]);
+
+    readings.relay.state = State::Streaming;
+    readings.relay.state_since = Timestamp::from_micros(2);
+    assert_eq!(readings.rule_value(AlertMetric::Halted), None);
+    assert_eq!(rules.pages(&readings), Vec::<String>::new());
 }
 
 #[test]

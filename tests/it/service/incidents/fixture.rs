@@ -12,7 +12,7 @@ use crate::support::{
 
 /// The metrics of the alerts that the incidents raise. By default, these alerts take up to two
 /// minutes to fire, so the fixture shortens their delays.
-const ALERT_METRICS: [&str; 8] = [
+const ALERT_METRICS: [&str; 7] = [
     "sinks_disconnected",
     "manual_table_gaps",
     "inactive_shards",
@@ -20,7 +20,6 @@ const ALERT_METRICS: [&str; 8] = [
     "relay_active",
     "parked_events",
     "halted",
-    "slot_wal_status",
 ];
 
 pub(super) struct Fixture {
@@ -60,9 +59,12 @@ impl Fixture {
         let mut rules = ALERT_METRICS
             .map(|metric| json!({metric: {"for": "1s", "clear_after": "0s"}}))
             .to_vec();
-        // `slot_wal_status` has two default rules. The entry above overrides the warning, and this
-        // entry the critical rule.
-        rules.push(json!({"slot_wal_status": {"severity": "critical", "clear_after": "0s"}}));
+        // A slot is `unreserved` for a moment before it is lost, and the monitor may or may not see
+        // that. So both rules on `slot_wal_status` apply only to a lost slot here.
+        for severity in ["warning", "critical"] {
+            let rule = json!({"severity": severity, "above": "unreserved", "for": "1s", "clear_after": "0s"});
+            rules.push(json!({"slot_wal_status": rule}));
+        }
         // The short waits retry parked events so often that this alert would fire after a minute.
         rules.push(json!({"failures_per_minute": {"enabled": false}}));
         let has_shards = incidents.contains(&Incident::StoppedShard);
