@@ -46,9 +46,16 @@ groups:
           summary: "{{ $labels.relay }} cannot reach the broker of sink {{ $labels.sink }}"
           description: "Delivery to this sink has stopped. Its events are parked if another sink is connected; otherwise they wait and WAL accumulates."
           runbook_url: docs/runbooks/broker-unreachable.md
+      # A lost slot counts as a halt, so that it raises the same alert whether the monitor or the relay is the first to notice.
       - alert: PgoutboxHalted
         expr: |
-          pgoutbox_state{state="halted"} == 1
+          (
+            pgoutbox_state{state="halted"} == 1
+            or
+            pgoutbox_state{state="halted"}
+            and on (namespace, job, instance, relay, shard)
+            pgoutbox_slot_wal_status{status="lost"} == 1
+          )
           unless on (namespace, job, instance, relay, shard)
           max_over_time(ALERTS{alertname=~"Pgoutbox(PublicationGap|SynchronousWalsender)", alertstate="firing", severity="critical"}[1m])
         for: 0s

@@ -8,7 +8,6 @@
 //! relay has halted.
 
 use crate::config::{AlertRule, Severity};
-use crate::postgres::monitor::SlotStatistics;
 use crate::service::status::Readings;
 
 const PUBLICATION_GAP: &str = "PgoutboxPublicationGap";
@@ -27,7 +26,7 @@ const NOTHING_DELIVERED: &str = "PgoutboxNothingDelivered";
 const CAUSES: [(&str, &[&str]); 7] = [
     (HALTED, &[PUBLICATION_GAP, SYNCHRONOUS_WALSENDER]),
     (TABLE_GAP, &[PUBLICATION_GAP]),
-    // The relay halts as soon as its slot is lost, whereas the monitor sees that only later.
+    // A lost slot raises the alert for a halt, even before the relay has halted.
     (WAL_STATUS_EXTENDED, &[HALTED]),
     (WAL_STATUS_UNRESERVED, &[HALTED]),
     (NO_RELAY_ACTIVE, &[SYNCHRONOUS_WALSENDER, BROKER_UNREACHABLE, HALTED]),
@@ -65,11 +64,10 @@ pub(super) fn holds_back(firing: &AlertRule, rule: &AlertRule, readings: &Readin
             let relay = &readings.relay;
             let gap = relay.publication_gap.as_ref();
             gap.is_some_and(|gap| relay.state.reason() == Some(gap.reason.as_str()))
+                && !readings.is_slot_lost()
         }
         // A slot that can still be saved needs an action of its own.
-        (_, WAL_STATUS_EXTENDED | WAL_STATUS_UNRESERVED) => {
-            readings.monitor.slot.as_ref().is_some_and(SlotStatistics::is_lost)
-        }
+        (_, WAL_STATUS_EXTENDED | WAL_STATUS_UNRESERVED) => readings.is_slot_lost(),
         _ => true,
     }
 }

@@ -85,6 +85,11 @@ impl Readings {
     pub(super) fn sampled_slot(&self) -> Option<&SlotStatistics> {
         self.sample()?.slot.as_ref()
     }
+
+    /// Whether the monitor's current sample shows that the server has invalidated the slot.
+    pub fn is_slot_lost(&self) -> bool {
+        self.sampled_slot().is_some_and(SlotStatistics::is_lost)
+    }
 }
 
 impl Moment {

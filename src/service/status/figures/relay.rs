@@ -8,6 +8,7 @@
 //! pause does not make those harmless. A *handover* here is a takeover by another instance.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
+use super::slot::SLOT_WAL_STATUS;
 use super::{Gauge, MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::sabotage;
@@ -259,13 +260,27 @@ pub(super) const RELAY_ACTIVE: MetricDefinition = MetricDefinition {
     gauge: None,
 };
 
+/// For rules, a lost slot counts as a halt as soon as the monitor sees it. The loss thus raises the
+/// same alert whether the monitor or the relay is the first to notice.
 pub(super) const HALTED: MetricDefinition = MetricDefinition {
     value: |readings| match readings.relay.state {
         State::Starting { .. } => one_if(sabotage::active(sabotage::Fault::PageWhileStarting)),
         ref state => one_if(matches!(state, State::Halted { .. })),
     },
-    value_for_rules: measured_value,
-    symptom: no_symptom,
+    value_for_rules: |readings, value| {
+        if !readings.is_slot_lost() {
+            return value;
+        }
+        // A relay that has begun to stream since the sample may have replaced the slot.
+        let relay = &readings.relay;
+        let is_sample_older = readings.monitor.lag.looked_at < Some(relay.state_since);
+        if relay.state == State::Streaming && is_sample_older { None } else { Some(1.0) }
+    },
+    symptom: |readings, formatted_value| match readings.relay.state {
+        State::Halted { .. } => None,
+        _ if readings.is_slot_lost() => (SLOT_WAL_STATUS.symptom)(readings, formatted_value),
+        _ => None,
+    },
     relation: Relation::new(&[Kind::SlotLost, Kind::Halted], EVENTS_DELAYED),
     gauge: None,
 };
