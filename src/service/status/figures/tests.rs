@@ -202,6 +202,49 @@ fn failures_are_counted_by_reason_over_the_last_minute() {
 }
 
 #[test]
+fn failed_deliveries_are_blamed_only_on_what_fails() {
+    let obstacle = |sink: &str, code: &str, events| ObstacleStatus {
+        sink: sink.to_owned(),
+        code: code.to_owned(),
+        reason: format!("the error of {code}"),
+        fix: Some(format!("the fix of {code}")),
+        events,
+        parked: events,
+        ..ObstacleStatus::default()
+    };
+    // Most events wait behind the gap of one table, and another table is not published.
+    let obstacles = vec![
+        obstacle("", "table_gap", 900),
+        obstacle("events", "no_topic", 3),
+        obstacle("events", "refused", 2),
+    ];
+    let relay = RelayStatus {
+        state: State::Halted { reason: "a table is not published".to_owned(), fix: None },
+        parked: ParkedStatus { events: 905, obstacles, ..ParkedStatus::default() },
+        ..streaming_relay()
+    };
+    let mut readings = readings_of(relay, monitor_report());
+    let mut explain = |reason: &str| {
+        let reason = reason.to_owned();
+        readings.failures = vec![FailureCount { sink: "events".to_owned(), reason, total: 20.0 }];
+        readings.explain(M::FailuresPerMinute)
+    };
+
+    let Explanation { headline, details, fix, .. } = explain("no_topic");
+    assert_eq!(
+        headline,
+        "the error of no_topic: 3 events are parked: 20 deliveries failed within a minute"
+    );
+    assert_eq!(details, ["20 in sink `events`: no_topic"]);
+    assert!(fix.unwrap().contains("the fix of no_topic"));
+
+    // A failure without a code is counted and grouped under different names.
+    assert!(explain("rejected").headline.starts_with("the error of refused"));
+    // These failures have left no event waiting.
+    assert_eq!(explain("timeout").headline, "20 deliveries failed within a minute");
+}
+
+#[test]
 fn a_disconnected_sink_does_not_count_as_blocked() {
     let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
         destination: destination.map(str::to_owned),
