@@ -7,7 +7,7 @@ use super::problem::{Diagnosis, Problem, ProblemKind};
 use super::readings::Readings;
 use crate::config::AlertMetric as M;
 use crate::primitives::advice::Advice;
-use crate::relay::status::state::{Clause, ReportedFailure, StatedFailures};
+use crate::relay::status::state::{Clause, RelayStatus, ReportedFailure, StatedFailures};
 
 /// How many items of a list, such as topics or further causes, an alert's text shows.
 pub(super) const MAX_LISTED_ITEMS: usize = 5;
@@ -85,7 +85,28 @@ impl Readings {
     }
 
     fn causes_of(&self, metric: M) -> Vec<Problem> {
-        Diagnosis::of(&self.relay, &self.monitor, self.reload).causes_of(metric)
+        let causes_in = |relay: &RelayStatus| {
+            Diagnosis::of(relay, &self.monitor, self.reload).causes_of(metric)
+        };
+        match metric {
+            M::FailuresPerMinute => causes_in(&self.relay_with_most_frequent_failure()),
+            _ => causes_in(&self.relay),
+        }
+    }
+
+    /// Returns the relay's status with only the obstacles of the most frequent delivery failure.
+    /// Other events may wait in greater numbers without failing, as they do behind a table's gap.
+    fn relay_with_most_frequent_failure(&self) -> RelayStatus {
+        let mut relay = self.relay.clone();
+        let parked = &mut relay.parked;
+        let most_frequent = self.failures.first();
+        parked
+            .obstacles
+            .retain(|obstacle| most_frequent.is_some_and(|it| obstacle.is_counted_in(it)));
+        parked.events = parked.obstacles.iter().map(|it| it.parked).sum();
+        parked.waiting =
+            parked.obstacles.iter().map(|it| it.events.saturating_sub(it.parked)).sum();
+        relay
     }
 
     /// Returns `None` if the value is healthy, and for a metric such as `halted`, whose cause

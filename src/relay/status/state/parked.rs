@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ReportedFailure;
 use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
+use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
@@ -150,6 +151,14 @@ impl ParkedStatus {
 }
 
 impl ObstacleStatus {
+    /// Whether the failed deliveries of these events add to `count`.
+    pub fn is_counted_in(&self, count: &FailureCount) -> bool {
+        // A failure without a code is counted by its outcome, but grouped under a generic code.
+        let both_lack_code =
+            self.code == "refused" && matches!(count.reason.as_str(), "rejected" | "returned");
+        self.sink == count.sink && (self.code == count.reason || both_lack_code)
+    }
+
     pub fn failure(&self) -> ReportedFailure {
         ReportedFailure::new(&self.reason, self.fix.clone())
             .with_destination(&self.sink, Some(&self.destination), &self.code)

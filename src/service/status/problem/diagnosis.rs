@@ -170,7 +170,8 @@ impl<'a> Diagnosis<'a> {
 
     /// Returns `false` for the outage or pause of a sink that does not contribute to `metric`. The
     /// `subject` of such a problem is the sink's name. A column hold without waiting events, which
-    /// is only a warning, contributes to no metric.
+    /// is only a warning, contributes to no metric. A halt explains failed deliveries only if
+    /// undeliverable events have caused it.
     fn concerns_problem(&self, metric: M, problem: &Problem) -> bool {
         let name = problem.subject.as_deref().unwrap_or_default();
         match problem.kind {
@@ -178,6 +179,7 @@ impl<'a> Diagnosis<'a> {
                 self.relay.sinks.iter().any(|sink| sink.name == name && concerns_sink(metric, sink))
             }
             Kind::Paused => self.concerns_pause(metric, name),
+            Kind::Halted if metric == M::FailuresPerMinute => self.relay.has_halted_events,
             Kind::MissingColumn => problem.severity == Severity::Critical,
             _ => true,
         }
