@@ -1800,8 +1800,9 @@ tests:
       - {eval_time: 9m, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
       - {eval_time: 9m, alertname: PgoutboxNoRelayActive, exp_alerts: []}
       - {eval_time: 9m, alertname: PgoutboxNothingDelivered, exp_alerts: []}
-      - {eval_time: 10m15s, alertname: PgoutboxHalted, exp_alerts: []}
       - {eval_time: 10m15s, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
+      - {eval_time: 10m30s, alertname: PgoutboxHalted, exp_alerts: []}
+      - {eval_time: 10m30s, alertname: PgoutboxWalStatusUnreserved, exp_alerts: []}
   - name: a lost slot pages once if the monitor sees it before the relay halts
     interval: 15s
     input_series:
