@@ -67,6 +67,10 @@ impl Fixture {
         }
         // The short waits retry parked events so often that this alert would fire after a minute.
         rules.push(json!({"failures_per_minute": {"enabled": false}}));
+        // On a slow host, an incident can last long enough for the alerts about delays.
+        for metric in ["slot_lag_seconds", "seconds_since_confirm", "seconds_since_delivery"] {
+            rules.push(json!({metric: {"enabled": false}}));
+        }
         let has_shards = incidents.contains(&Incident::StoppedShard);
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.slot", "orders")
@@ -89,13 +93,15 @@ impl Fixture {
             .with_shards(if has_shards { 2 } else { 1 })
             .with_short_waits();
 
-        // `init --existing send` makes the relay backfill the rows that exist by then. At 25 events
-        // per second, 4,000 rows would take 160 s, so the backfill keeps running until
-        // `resolve` reloads the settings without that limit.
+        // `init --existing send` makes the relay backfill the rows that exist by then. At one
+        // event per second, 4,000 rows would take over an hour, which is longer than all the waits
+        // of a test can last. So the backfill runs until `resolve` reloads the settings without
+        // that limit. Its progress is counted in pages, which the tiny window keeps short.
         let mut initial_settings = settings.clone();
         if incidents.contains(&Incident::Backfill) {
             database.sql().run(&insert_sql("order", 4000)).await;
-            initial_settings = initial_settings.with("max_rate", 25);
+            initial_settings =
+                initial_settings.with("max_rate", 1).with("source.postgres.window.events", 2);
         }
         Relay::run_command_line(
             &settings,
