@@ -75,7 +75,7 @@ pub enum AlertMetric {
     TopicsRecreated,
     /// The number of outbox tables that are partitioned by day and have no partition for tomorrow.
     MissingPartitions,
-    /// This is 1 while the relay is halted.
+    /// This is 1 while the relay is halted or its slot is lost.
     Halted,
     /// This is 1 while PostgreSQL treats the relay as a synchronous standby, so that commits wait
     /// for it.
