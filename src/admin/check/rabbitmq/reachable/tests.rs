@@ -124,18 +124,22 @@ fn a_queue_whose_policies_are_not_shown_gets_a_note() {
 
 #[test]
 fn a_delayed_topic_exchange_is_an_error_only_where_its_bindings_are_ignored() {
-    let findings_for = |wrapped_type: &str, is_broker_affected: bool| {
+    let findings_for = |wrapped_type: &str, bindings: DelayedTopicBindings| {
         let mut delayed = exchange("events", "x-delayed-message");
         delayed["arguments"] = json!({"x-delayed-type": wrapped_type});
         let mut objects =
             topology(&[delayed], &[queue("q", &json!({}))], &[binding("events", "#", "q")]);
-        objects.ignores_delayed_topic_bindings = is_broker_affected;
+        objects.delayed_topic_bindings = bindings;
         findings_with_fix("", &objects)
     };
-    assert_eq!(findings_for("topic", false), Vec::<Finding>::new());
-    assert_eq!(findings_for("fanout", true), Vec::<Finding>::new());
+    assert_eq!(findings_for("topic", DelayedTopicBindings::Followed), Vec::<Finding>::new());
+    assert_eq!(findings_for("fanout", DelayedTopicBindings::Ignored), Vec::<Finding>::new());
 
-    let found = findings_for("topic", true);
+    let found = findings_for("topic", DelayedTopicBindings::Unknown);
+    let [warning] = found.as_slice() else { panic!("{found:#?}") };
+    assert_eq!(warning.severity, Level::Warning);
+
+    let found = findings_for("topic", DelayedTopicBindings::Ignored);
     let [error] = found.as_slice() else { panic!("{found:#?}") };
     assert_eq!(error.severity, Level::Error);
     let fix = error.fix.as_deref().unwrap();
