@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::name::Name;
 use super::queue::Queue;
 use super::reachable::Reachable;
-use super::topology::{Exchange, Topology};
+use super::topology::{DelayedTopicBindings, Exchange, Topology};
 use crate::config::{Credentials, ManagementConfig, TlsFiles};
 use crate::net::http_client::{HttpError, Peer, encode_url_component};
 use crate::net::password;
@@ -93,7 +93,7 @@ pub(super) async fn read_objects(
     // alternate exchanges.
     let policies = match api.get(&format!("/api/policies/{vhost}")).await {
         Ok(policies) => policies,
-        Err(failure) if matches!(failure.error_code(), Some("401" | "403")) => Vec::new(),
+        Err(failure) if is_denied(&failure) => Vec::new(),
         Err(failure) => return Err(failure),
     };
     let bindings = Vec::new();
@@ -103,8 +103,14 @@ pub(super) async fn read_objects(
     // looks up a delayed exchange's bindings in that index.
     let has_delayed_topic = topology.exchanges.values().any(Exchange::is_delayed_topic);
     if has_delayed_topic && can_run_delay_plugin_on_khepri(&broker.rabbitmq_version) {
-        let flags: Vec<FeatureFlag> = api.get("/api/feature-flags").await?;
-        topology.ignores_delayed_topic_bindings = uses_khepri(&flags);
+        // The tag `management` does not allow this request either.
+        let flags = api.get::<Vec<FeatureFlag>>("/api/feature-flags").await;
+        topology.delayed_topic_bindings = match flags {
+            Ok(flags) if uses_khepri(&flags) => DelayedTopicBindings::Ignored,
+            Ok(_) => DelayedTopicBindings::Followed,
+            Err(failure) if is_denied(&failure) => DelayedTopicBindings::Unknown,
+            Err(failure) => return Err(failure),
+        };
     }
     Ok(topology)
 }
@@ -136,6 +142,10 @@ pub(super) async fn read_bindings(
             unread.remove(&name);
         }
     }
+}
+
+fn is_denied(failure: &Failure) -> bool {
+    matches!(failure.error_code(), Some("401" | "403"))
 }
 
 /// Whether `version` is at least [`FIRST_VERSION_WITH_CURRENT_POLICIES`].

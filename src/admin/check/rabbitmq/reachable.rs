@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::bindings::list_names;
 use super::name::Name;
 use super::queue::Queue;
-use super::topology::{Exchange, Reach, Topology};
+use super::topology::{DelayedTopicBindings, Exchange, Reach, Topology};
 use crate::report::finding::Finding;
 use crate::sink::rabbitmq::TopologyFixes;
 
@@ -86,7 +86,7 @@ impl Reachable {
         for exchange in self.exchanges.iter().filter_map(|name| topology.exchanges.get(name)) {
             findings.extend(transient_exchange_warning(subject, exchange));
             findings.extend(header_type_warnings(subject, topology, &exchange.name));
-            findings.extend(delayed_topic_error(subject, topology, exchange, fixes));
+            findings.extend(delayed_topic_finding(subject, topology, exchange, fixes));
             findings.extend(hidden_policy_note(subject, topology, exchange));
         }
 
@@ -222,21 +222,34 @@ fn header_type_warnings(subject: &str, topology: &Topology, exchange: &str) -> V
 }
 
 /// Reports a delayed exchange that stores events, and then drops them whatever its bindings are.
-fn delayed_topic_error(
+fn delayed_topic_finding(
     subject: &str,
     topology: &Topology,
     exchange: &Exchange,
     fixes: &TopologyFixes,
 ) -> Option<Finding> {
-    if !exchange.is_delayed_topic() || !topology.ignores_delayed_topic_bindings {
+    if !exchange.is_delayed_topic() {
         return None;
     }
-    let message = format!(
-        "delayed exchange `{}` loses every delayed event: with the metadata store Khepri, RabbitMQ \
-         ignores the bindings of an exchange that has `x-delayed-type: topic`",
-        exchange.name
-    );
-    Some(Finding::error(subject, message).fix(fixes.replace_delayed_topic(&exchange.name)))
+    let loss = format!("delayed exchange `{}` loses every delayed event", exchange.name);
+    let cause = "with the metadata store Khepri, RabbitMQ ignores the bindings of an exchange that \
+                 has `x-delayed-type: topic`";
+    let replace = fixes.replace_delayed_topic(&exchange.name);
+    match topology.delayed_topic_bindings {
+        DelayedTopicBindings::Followed => None,
+        DelayedTopicBindings::Ignored => {
+            Some(Finding::error(subject, format!("{loss}: {cause}")).fix(replace))
+        }
+        DelayedTopicBindings::Unknown => {
+            let message = format!(
+                "{loss} if the feature flag `khepri_db` is enabled, which the user may not read: \
+                 {cause}"
+            );
+            let fix =
+                format!("run `rabbitmqctl list_feature_flags`; if that flag is enabled, {replace}");
+            Some(Finding::warning(subject, message).fix(fix))
+        }
+    }
 }
 
 /// Notes that the policy of `exchange`, which may give it an alternate exchange, is unknown.

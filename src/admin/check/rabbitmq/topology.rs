@@ -65,13 +65,22 @@ pub(super) struct Policy {
 pub(super) struct Topology {
     pub(super) exchanges: BTreeMap<String, Exchange>,
     pub(super) queues: BTreeMap<String, Queue>,
-    /// Whether the broker ignores the bindings of the delayed exchanges that wrap the type
-    /// `topic`. It is false if there is no such exchange.
-    pub(super) ignores_delayed_topic_bindings: bool,
+    pub(super) delayed_topic_bindings: DelayedTopicBindings,
     /// The bindings, keyed by the name of their source exchange.
     bindings: BTreeMap<String, Vec<Binding>>,
     /// The alternate exchange that each readable policy sets, if any, keyed by the policy's name.
     alternate_exchanges: BTreeMap<String, Option<String>>,
+}
+
+/// How the broker treats the bindings of the delayed exchanges that wrap the type `topic`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum DelayedTopicBindings {
+    /// It routes by them, or has no such exchange.
+    #[default]
+    Followed,
+    Ignored,
+    /// That depends on a feature flag, which the user may not read.
+    Unknown,
 }
 
 /// Where the messages to one exchange can go, given what is known of their routing key.
