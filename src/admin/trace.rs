@@ -573,3 +573,16 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         [receipt_horizon, expired_before].into_iter().flatten().max()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finding_of_another_table_is_not_selected() {
+        let filter = id_filter("orders", &["5".to_owned()]);
+        assert!(selects_row(&filter, "public.orders", "5"));
+        assert!(!selects_row(&filter, "public.orders", "6"));
+        assert!(!selects_row(&filter, "public.invoices", "5"));
+    }
+}
