@@ -225,18 +225,24 @@ fn id_filter(table: &str, ids: &[String]) -> ParkedFilter {
     }
 }
 
+/// Whether `filter` includes the table with the qualified `name`.
+fn selects_table(filter: &ParkedFilter, name: &str) -> bool {
+    let (schema, table) = name.split_once('.').unwrap_or(("", name));
+    filter.includes_table(schema, table)
+}
+
+fn selects_row(filter: &ParkedFilter, table: &str, id: &str) -> bool {
+    selects_table(filter, table) && filter.ids.iter().any(|it| it == id)
+}
+
 impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<'_, L> {
     /// Returns whether the table of `filter` has receipts, findings of the audit or parked events.
     /// These remain after a table is removed from the configuration.
     async fn has_records(&self, filter: &ParkedFilter) -> Result<bool, Failure> {
-        let is_selected = |name: &str| {
-            let (schema, table) = name.split_once('.').unwrap_or(("", name));
-            filter.includes_table(schema, table)
-        };
         let sources = self.receipt_sources().await?;
         let findings = self.audit.as_ref().map_or_default(|audit| audit.unaccounted.as_slice());
-        if sources.iter().any(|it| is_selected(&it.name))
-            || findings.iter().any(|it| is_selected(&it.table))
+        if sources.iter().any(|it| selects_table(filter, &it.name))
+            || findings.iter().any(|it| selects_table(filter, &it.table))
         {
             return Ok(true);
         }
@@ -417,8 +423,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         for source in sources {
             let current_table = self.views.iter().find_map(|view| view.catalog.get(source.oid));
             let name = current_table.map_or(source.name.clone(), |table| table.name.to_string());
-            let (schema, table) = name.split_once('.').unwrap_or(("", &name));
-            if filter.includes_table(schema, table) {
+            if selects_table(&filter, &name) {
                 let ids = match current_table {
                     Some(table) => {
                         let normalized_id =
@@ -465,7 +470,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         if rows.is_empty()
             && let Some(audit) = &self.audit
         {
-            for finding in audit.unaccounted.iter().filter(|it| filter.ids.contains(&it.id)) {
+            let findings = audit.unaccounted.iter();
+            for finding in findings.filter(|it| selects_row(&filter, &it.table, &it.id)) {
                 let event = TracedEvent::new(id, Some(&finding.table)).unaccounted(Some(finding));
                 events.entry(finding.table.clone()).or_insert(event);
             }
