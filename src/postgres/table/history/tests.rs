@@ -718,6 +718,14 @@ fn a_tenant_that_has_never_had_a_payload_is_held_until_former_columns_names_its_
     assert!(tenant.lacks_required_column());
     let hold = tenant.current_shape().bindings.hold.unwrap();
     assert!(hold.fix.contains("add `payload: OLD`"), "{}", hold.fix);
+    assert_eq!(hold.code, "incomplete_row");
+    assert!(hold.fix.contains("with `origin: none`"), "{}", hold.fix);
+
+    // The former name of another column is no name of the payload.
+    let renamed = resolver("table: '*.outbox', former_columns: {id: event_id, payload: body}");
+    let payload_names: Vec<&str> = renamed.payload_names().collect();
+    assert!(payload_names.contains(&"body"), "{payload_names:?}");
+    assert!(!payload_names.contains(&"event_id"), "{payload_names:?}");
 
     let fixed = resolver("table: '*.outbox', former_columns: {payload: body}");
     assert!(!fixed.lacks_required_column());

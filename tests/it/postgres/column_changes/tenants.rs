@@ -23,6 +23,7 @@ on_postgres!(
     streamed_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     polled_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have_one,
+    the_printed_skip_spares_an_event_that_lacks_only_another_column,
     a_skipped_event_is_not_resent_after_its_payload_is_renamed,
     tenants_that_are_added_during_a_gap_do_not_stop_a_running_relay,
     a_tenant_without_an_order_column_is_backfilled_once_it_has_a_payload,
@@ -114,7 +115,7 @@ fn first_deliveries(relay: &Relay, tenant: char) -> Vec<String> {
 /// Waits until the status prints the command that skips the tenant's incomplete events, and
 /// returns that command's arguments with a reason filled in.
 async fn wait_for_skip_command(relay: &mut Relay, tenant: char) -> String {
-    let skip = format!("--table public.tenant_{tenant} --cause missing_column --reason WHY");
+    let skip = format!("--table public.tenant_{tenant} --cause incomplete_row --reason WHY");
     relay.wait_status("the fix", |status| status.to_string().contains(&skip)).await;
     format!("skip {}", skip.replace("WHY", "incomplete"))
 }
@@ -365,6 +366,26 @@ async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have
         output.status.success().then_some(())
     })
     .await;
+}
+
+async fn the_printed_skip_spares_an_event_that_lacks_only_another_column(server: Server) {
+    let routes = json!([{"topic": "events", "headers": {"area": "${region}"}}]);
+    let tenants = Tenants::new(server, "wal", routes).await;
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    let create = tenants.create_sql("b", "").replace("payload jsonb,", "");
+    tenants.run(&(create + &tenants.publish_sql("b"))).await;
+    tenants.run("INSERT INTO tenant_b VALUES ('b1', 'order', 'k')").await;
+    tenants.wait_for_parked('b', 1).await;
+    let skip = wait_for_skip_command(&mut relay, 'b').await;
+
+    tenants.run("ALTER TABLE tenant_b ADD payload jsonb DEFAULT '{}'").await;
+    tenants.run("INSERT INTO tenant_b VALUES ('b2', 'order', 'k')").await;
+    tenants.wait_for_parked('b', 2).await;
+    run_parked_ok(&tenants.settings, &Vec::from_iter(skip.split(' ')));
+
+    tenants.run("ALTER TABLE tenant_b ADD region text").await;
+    wait_for_event(&relay, "b1").await;
+    wait_for_event(&relay, "b2").await;
 }
 
 /// The event lacks only a header's column, so its skip applies to its row.
