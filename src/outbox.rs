@@ -37,7 +37,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use binding::{Binding, ColumnBindings, ColumnHold, MISSING_COLUMN_CODE, ReplacedKey};
+pub use binding::{
+    Binding, ColumnBindings, ColumnHold, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, ReplacedKey,
+};
 pub use change::{Column, LogicalMessage, Transaction};
 pub use created::{parse_timestamp_micros as time_micros, receipt_time_column};
 pub use declaration::Declaration;

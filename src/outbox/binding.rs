@@ -10,6 +10,10 @@ use crate::primitives::failure::Failure;
 /// The error code of an event or table that lacks a column which the configuration uses.
 pub const MISSING_COLUMN_CODE: &str = "missing_column";
 
+/// The error code that replaces [`MISSING_COLUMN_CODE`] for an event of a pattern's table that was
+/// written without an ID or payload column. An operator can thus skip only those events.
+pub const INCOMPLETE_ROW_CODE: &str = "incomplete_row";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ColumnBindings {
     /// The configured names that do not simply mean the column of that name.
@@ -57,6 +61,8 @@ pub enum Binding {
 pub struct ColumnHold {
     /// Identifies the hold: the configured table or pattern, a dot, and the column's name.
     pub column: String,
+    /// The error code of the events that are parked under the hold.
+    pub code: &'static str,
     pub message: String,
     pub fix: String,
 }

@@ -37,7 +37,7 @@ use crate::config::{
     ColumnConfig, Config, ConfigError, Location, OnUnmatched, RejectionPolicy, RouteConfig,
     SourceConfig, TableConfig, TimestampConfig, did_you_mean, most_similar,
 };
-use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Role, RoleSource, Shape, Transaction};
+use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
 use crate::primitives::advice::RECOVER;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::sabotage::{self, Fault};
@@ -550,7 +550,7 @@ fn resolve_column_names<'a>(shape: &Shape, names: impl Iterator<Item = &'a str>)
 #[inline]
 fn table_wide_hold(event: &OutboxEvent) -> Option<(&'static str, Failure)> {
     if let Some(hold) = event.column_hold() {
-        return Some((MISSING_COLUMN_CODE, hold.to_failure()));
+        return Some((hold.code, hold.to_failure()));
     }
     event.waits_for_gap().then(|| (TABLE_GAP_CODE, gap_failure(&event.shape)))
 }

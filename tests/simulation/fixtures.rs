@@ -188,6 +188,7 @@ pub fn shape_with_column_hold() -> Arc<Shape> {
     let mut shape = Shape::resolve_lenient(&table, columns.into());
     shape.bindings.hold = Some(ColumnHold {
         column: "public.outbox.aggregate_id".to_owned(),
+        code: "missing_column",
         message: "the table has no column `aggregate_id` any more".to_owned(),
         fix: "set `former_columns: {job_id: aggregate_id}`".to_owned(),
     });

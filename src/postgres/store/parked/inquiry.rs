@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::stored::unescape_string;
 use super::write::queue_hash_sql;
 use crate::config::PostgresConfig;
-use crate::outbox::{Column, MISSING_COLUMN_CODE, Place, Shape};
+use crate::outbox::{Column, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, Place, Shape};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -17,7 +17,7 @@ use crate::relay::pause::PAUSED_CODE;
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
 /// Selects the result of [`undelivered_before`], where `$2` is its argument `time`, `$3` the
-/// transaction ID `xmax`, `$4` the code `missing_column`, and `$5` the code `paused`.
+/// transaction ID `xmax`, `$4` the codes of column holds, and `$5` the code `paused`.
 ///
 /// - `class` is the kind of the event's last failure, or NULL if the event only waits behind
 ///   another. `rtrim` removes the count of rejections that may follow it.
@@ -33,7 +33,7 @@ WITH undelivered AS (
            fate = 'parked' AND coalesce(rtrim(class, ' 0123456789'), 'transient') = 'transient' AS is_transient,
            fate = 'parked' AND class IS NULL AS is_untried,
            fate IN ('parked', 'halted') AND (class IS NULL OR code = $5) IS TRUE AS may_be_paused,
-           CASE WHEN fate = 'parked' AND code = $4
+           CASE WHEN fate = 'parked' AND code = ANY ($4::text[])
                 THEN jsonb_build_object('schema', table_schema, 'table', table_name, 'names', column_names, 'types', column_types)
            END AS held_columns
     FROM pgoutbox.parked
@@ -61,7 +61,7 @@ pub struct UndeliveredSummary {
     /// Whether a paused sink may be why the events wait. Either they were stored because of a
     /// pause, or they wait behind an earlier event, which may itself wait for a pause.
     pub may_be_paused: bool,
-    /// The events' columns, if they were parked under a column hold ([`MISSING_COLUMN_CODE`]).
+    /// The events' columns, if they were parked under a column hold.
     held_columns: Option<StoredColumns>,
 }
 
@@ -150,11 +150,12 @@ pub async fn undelivered_before(
     time: Timestamp,
     xmax: u64,
 ) -> Result<Vec<UndeliveredSummary>, Failure> {
+    let hold_codes = vec![MISSING_COLUMN_CODE, INCOMPLETE_ROW_CODE];
     let mut summaries: Vec<UndeliveredSummary> = session
         .read(
             ERROR_CONTEXT,
             UNDELIVERED_SQL,
-            &[&slot, &time.to_string(), &xmax.cast_signed(), &MISSING_COLUMN_CODE, &PAUSED_CODE],
+            &[&slot, &time.to_string(), &xmax.cast_signed(), &hold_codes, &PAUSED_CODE],
         )
         .await?;
     for summary in &mut summaries {

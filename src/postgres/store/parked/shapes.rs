@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::stored::{StoredEvent, unescape_string};
 use crate::config::{PostgresConfig, TableConfig};
-use crate::outbox::{ColumnBindings, ColumnHold, RoleSource, Shape};
+use crate::outbox::{ColumnBindings, ColumnHold, MISSING_COLUMN_CODE, RoleSource, Shape};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Catalog;
@@ -125,6 +125,7 @@ impl<'a> StoredShapes<'a> {
 fn unknown_prefix_hold(prefix: &str) -> ColumnHold {
     ColumnHold {
         column: format!("{prefix}.payload"),
+        code: MISSING_COLUMN_CODE,
         message: format!(
             "the logical message prefix `{prefix}` is no longer configured, and an earlier release has not stored its settings"
         ),

@@ -5,9 +5,9 @@
 use super::replacement::Replacement;
 use super::used::{Purpose, UsedName};
 use crate::config::{FormerColumns, TableConfig};
-use crate::outbox::{ColumnHold, MISSING_COLUMN_CODE};
+use crate::outbox::{ColumnHold, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
 use crate::postgres::replication::quote::TableName;
-use crate::primitives::advice::{PARKED_SKIP, RESEND};
+use crate::primitives::advice::{PARKED_SKIP, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
 
 const CHANGED_KEY_WARNING: &str = " (events whose key has changed are not kept in order)";
@@ -34,19 +34,32 @@ impl ColumnProblem<'_> {
     pub(super) fn is_absent_column(self) -> bool {
         matches!(self, Self::Unknown { .. })
     }
+
+    /// Whether the table has never had the column, or nothing suggests that another has the value.
+    fn lacks_value(self) -> bool {
+        matches!(
+            self,
+            Self::Unknown { .. }
+                | Self::NotInRow { predecessor: None }
+                | Self::Dropped { successor: None }
+        )
+    }
 }
 
-/// Describes one of `problems`, and proposes a setting that resolves all of them. That is an absent
-/// ID or payload, or else the first problem. Returns `None` if there are none.
+/// Describes one of `problems`, and proposes a setting that resolves all of them. That is a missing
+/// ID or payload in a table of a pattern, or else the first problem. Returns `None` if there are
+/// none.
 pub(super) fn hold(
     config: &TableConfig,
     problems: &[(&UsedName, ColumnProblem<'_>)],
 ) -> Option<ColumnHold> {
-    let absent_required = problems
-        .iter()
-        .find(|(used, problem)| used.purpose == Purpose::Required && problem.is_absent_column());
+    // Only a table of a pattern has its events parked without an ID or payload.
+    let missing_required = problems.iter().find(|(used, problem)| {
+        config.pattern.is_some() && used.purpose == Purpose::Required && problem.lacks_value()
+    });
+    let code = if missing_required.is_some() { INCOMPLETE_ROW_CODE } else { MISSING_COLUMN_CODE };
     let (UsedName { name, purpose, is_in_key, .. }, problem) =
-        absent_required.or(problems.first())?;
+        missing_required.or(problems.first())?;
     let table = TableName::from(config);
     let mut proposal = config.former_columns.clone();
     let mut assumptions = String::new();
@@ -94,10 +107,7 @@ pub(super) fn hold(
         ColumnProblem::Unknown { predecessor: None } if *purpose == Purpose::Required => {
             supply_required_column(config, name)
         }
-        // Only a table of a pattern has its events parked without an ID or payload.
-        ColumnProblem::NotInRow { predecessor: None }
-            if *purpose == Purpose::Required && config.pattern.is_some() =>
-        {
+        ColumnProblem::NotInRow { predecessor: None } if missing_required.is_some() => {
             replace_incomplete_events(config, name)
         }
         ColumnProblem::Unknown { predecessor: None } => add_columns(&table, problems, &apply),
@@ -122,7 +132,7 @@ pub(super) fn hold(
     } else {
         fix
     };
-    Some(ColumnHold { column: format!("{table}.{name}"), message, fix })
+    Some(ColumnHold { column: format!("{table}.{name}"), code, message, fix })
 }
 
 /// Returns the instructions for a table that has never had the ID or payload column `name`.
@@ -133,7 +143,8 @@ fn supply_required_column(config: &TableConfig, name: &str) -> String {
     format!(
         "if another column has this value, add `{}: OLD` with that column's name to `former_columns` in {}, and reload the relay; \
          otherwise add `{name}` with a value in every row, and then skip the events that were parked without it with `{}`; \
-         the relay sends their rows instead, so only the event of a row that was deleted is lost",
+         a backfill sends their rows instead, but with `origin: none`, or if the relay may not read the table, only `{RECOVER}` starts it; \
+         the event of a row that was deleted is lost",
         yaml_name(name),
         tables_entry(config),
         skip_incomplete_command(config)
@@ -146,7 +157,8 @@ fn replace_incomplete_events(config: &TableConfig, name: &str) -> String {
     format!(
         "if an older column has this value, add `{}: OLD` with that column's name to `former_columns` in {}, and reload the relay; \
          otherwise give `{name}` a value in every row, and then skip the events that were parked without it with `{}`; \
-         if the table never had that column before, the relay sends their rows instead, and otherwise you must send them with `{RESEND}`; \
+         if the table never had that column before, a backfill sends their rows instead, but with `origin: none`, \
+         or if the relay may not read the table, only `{RECOVER}` starts it; if it had the column, send the rows with `{RESEND}`; \
          the event of a row that was deleted is lost",
         yaml_name(name),
         tables_entry(config),
@@ -154,11 +166,11 @@ fn replace_incomplete_events(config: &TableConfig, name: &str) -> String {
     )
 }
 
-/// Returns the command that skips the table's events which lack a column. It selects them by their
-/// cause, so that it never skips a complete event that waits behind them.
+/// Returns the command that skips the table's events without an ID or payload. It selects them by
+/// their cause, so that it never skips a complete event that waits behind them.
 fn skip_incomplete_command(config: &TableConfig) -> String {
     let table = TableName::from(config).to_string();
-    let arguments = ["--table", table.as_str(), "--cause", MISSING_COLUMN_CODE, "--reason", "WHY"];
+    let arguments = ["--table", table.as_str(), "--cause", INCOMPLETE_ROW_CODE, "--reason", "WHY"];
     PARKED_SKIP.with_args(arguments)
 }
 
@@ -334,6 +346,7 @@ pub(super) fn unfilled_key(
     let apply = apply_setting(config, proposal);
     ColumnHold {
         column: format!("{table}.{new}"),
+        code: MISSING_COLUMN_CODE,
         message: format!(
             "a row of table `{table}` fills `{old}`, but not the new key column `{new}`"
         ),
@@ -351,6 +364,7 @@ pub(super) fn different_key(config: &TableConfig, new: &str, old: &str) -> Colum
     let apply = accept_rows(config, &[new]);
     ColumnHold {
         column: format!("{table}.{new}"),
+        code: MISSING_COLUMN_CODE,
         message: format!("a row of table `{table}` has a key in `{new}` that differs from `{old}`"),
         fix: format!("to send such rows as they are, {apply}{CHANGED_KEY_WARNING}"),
     }

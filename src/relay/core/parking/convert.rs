@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
-use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Place, Position, Transaction, Value};
+use crate::outbox::{
+    INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, OutboxEvent, Place, Position, Transaction, Value,
+};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::WindowReservation;
@@ -128,7 +130,8 @@ pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
 pub(super) fn stored_events_in_doubt(content: &StoreContent, start: Position) -> InDoubtEvents {
     let has_certain_outcome = |queue: &ParkedQueueSummary| {
         queue.refusal.as_ref().is_some_and(|Refusal { failure, .. }| {
-            failure.is_caused_by_event() || failure.error_code() == Some(MISSING_COLUMN_CODE)
+            failure.is_caused_by_event()
+                || matches!(failure.error_code(), Some(MISSING_COLUMN_CODE | INCOMPLETE_ROW_CODE))
         })
     };
     let other_queues = content.queues.iter().filter(|queue| !has_certain_outcome(queue));
