@@ -16,7 +16,8 @@ use super::outbox_row::{escaped_forms_sql, stored_ids_sql};
 use super::stored::IS_ERASED;
 use super::text::{TextEncoding, unescape};
 use crate::outbox::{
-    MISSING_COLUMN_CODE, OutboxEvent, Place, Role, RoleSource, Transaction, time_micros, types,
+    INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, OutboxEvent, Place, Role, RoleSource, Transaction,
+    time_micros, types,
 };
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
@@ -280,9 +281,9 @@ fn is_superseded_sql(table: &Table) -> String {
     let mut names = vec![escaped_forms_sql(&payload.name)];
     let before_renames = table.resolver.history().former_names(&payload.name);
     names.extend(before_renames.into_iter().map(escaped_forms_sql));
-    names.extend(table.config.former_columns.values().flatten().map(|it| escaped_forms_sql(it)));
+    names.extend(table.resolver.payload_names().map(escaped_forms_sql));
     format!(
-        "((fate = 'skipped' AND NOT {IS_ERASED} AND code = '{MISSING_COLUMN_CODE}'
+        "((fate = 'skipped' AND NOT {IS_ERASED} AND code IN ('{INCOMPLETE_ROW_CODE}', '{MISSING_COLUMN_CODE}')
            AND NOT (column_names && ARRAY[{}]::text[])) IS TRUE)",
         names.join(", ")
     )

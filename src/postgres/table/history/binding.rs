@@ -111,6 +111,12 @@ impl ColumnResolver {
         number.and_then(|it| self.current.name_of(it)).unwrap_or(name)
     }
 
+    /// Returns the payload's configured name, and the names that `former_columns` relates to it.
+    pub fn payload_names(&self) -> impl Iterator<Item = &str> {
+        let payload = self.used.iter().filter(|used| used.role == Some(Role::Payload));
+        payload.flat_map(|used| self.related_names(&used.name))
+    }
+
     /// Whether a migration since the `earlier` resolver was built affects a name that both
     /// resolvers use. That is so if another column has taken the name, if the name's column was
     /// renamed or dropped, or if an [absent](Self::absent_names) column was added.
