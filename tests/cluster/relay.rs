@@ -30,13 +30,16 @@ pub struct Relay {
 
 impl Relay {
     /// Writes a configuration file with the settings in `config`, for a relay that reads the slot
-    /// `orders` in `cluster`.
+    /// `orders` in `cluster`. If `config` has no `sinks`, the relay prints its events.
     pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
         let file = Path::new(LOG_DIRECTORY).join(format!("{name}.yaml"));
         let port = free_port();
         config["name"] = json!("orders");
         config["source"]["postgres"]["url"] = json!(cluster.relay_url());
         config["source"]["postgres"]["slot"] = json!("orders");
+        if config["sinks"].is_null() {
+            config["sinks"] = json!({"stdout": {"stdout": {}}});
+        }
         config["http"] = json!({"listen": format!("127.0.0.1:{port}"), "token": http::TOKEN});
         let binary = Binary { program: binary.to_owned(), config: file };
         binary.configure(&format!("{config:#}"));
