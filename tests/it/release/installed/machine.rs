@@ -75,10 +75,12 @@ impl Machine {
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// Writes a file below `/etc/pgoutbox`.
+    /// Writes a file below `/etc/pgoutbox`, and creates its folder if necessary.
     pub(super) fn write(&self, name: &str, text: &str) {
         let folder = format!("/proc/{}/root/etc/pgoutbox", self.systemd_pid);
-        fs::write(Path::new(&folder).join(name), text).unwrap();
+        let path = Path::new(&folder).join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
     }
 
     pub(super) fn write_config(&self, settings: &Settings) {

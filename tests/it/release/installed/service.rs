@@ -188,3 +188,37 @@ async fn a_wrong_configuration_stops_the_service_until_it_is_saved_without_the_m
         fixture.machine.wait_for_unit_state("pgoutbox.path", "inactive").await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-dist"]
+async fn the_fleet_service_delivers_with_a_secret_reloads_and_stops_cleanly() {
+    for release in RELEASES {
+        let mut fixture = Fixture::new(release).await;
+        fixture.topics.create("order", 1, 1, &[]).await;
+        // Move the role's password, which is `relay`, from the URL to a file.
+        let url = fixture.database.relay_url().replace(":relay@", "@");
+        let settings = fixture.settings.clone().with("source.postgres.url", url);
+        let settings =
+            settings.with("source.postgres.password", "${file:/etc/pgoutbox/secrets/postgres}");
+        fixture.machine.write("secrets/postgres", "relay\n");
+        fixture.machine.write("relays/orders.yaml", &settings.for_fleet("orders").to_string());
+        // The machine shares the host's network, where the default port may be in use.
+        let fleet_file = format!("http: {{listen: '127.0.0.1:{}'}}", settings.http_port());
+        fixture.machine.write("relays/_fleet.yaml", &fleet_file);
+
+        fixture.machine.systemctl("start pgoutbox-fleet");
+        fixture.insert_and_wait_for_delivery(1).await;
+
+        let changed = settings.with("max_rate", 5000).for_fleet("orders");
+        fixture.machine.write("relays/orders.yaml", &changed.to_string());
+        fixture.machine.systemctl("reload pgoutbox-fleet");
+        fixture.machine.wait_for_log("relay reloaded").await;
+        fixture.insert_and_wait_for_delivery(2).await;
+
+        // The unit would be `failed` if systemd had to kill the supervisor, or if that failed.
+        fixture.machine.systemctl("stop pgoutbox-fleet");
+        fixture.machine.wait_for_unit_state("pgoutbox-fleet", "inactive").await;
+        let log = fixture.machine.log();
+        assert_eq!(log.matches("relay started").count(), 1, "{log}");
+    }
+}
