@@ -134,6 +134,11 @@ async fn a_redirected_resend_does_not_account_for_a_row(server: Server) {
     outbox.clean_until_remaining_ids("2").await;
     outbox.assert_exit_and_output("audit", 1, &["2 in public.outbox"]);
 
+    // `trace` agrees with the audit, and still lists the copy.
+    let trace = outbox.command_json("trace 2");
+    assert_eq!(trace["events"][0]["state"], "unaccounted", "{trace:#}");
+    assert!(has_copy(&trace), "{trace:#}");
+
     outbox.assert_exit_and_output("audit --resend", 0, &["1 event"]);
     outbox.clean_until_remaining_ids("").await;
 }
