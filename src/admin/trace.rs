@@ -83,6 +83,13 @@ struct Tracer<'a, L> {
     audit: Option<AuditResults>,
 }
 
+/// What `pgoutbox.parked` and the receipts say about a row.
+struct StoredTrace {
+    /// The row's event, or `None` if neither of them decides its state.
+    event: Option<TracedEvent>,
+    history: History,
+}
+
 /// The stored results of the audit.
 struct AuditResults {
     unaccounted: Vec<UnaccountedRow>,
@@ -270,7 +277,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
         let mut unrecorded_rows = Vec::new();
         let mut unsettled_ids = Vec::new();
-        for (row, event) in rows.iter().zip(&stored) {
+        for (row, StoredTrace { event, .. }) in rows.iter().zip(&stored) {
             if event.is_some() {
                 continue;
             }
@@ -283,26 +290,30 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         let in_memory = memory::locate_each(&self.locate_in_memory, &table, &unsettled_ids).await;
         // An event that the relay does not have may have left its memory since the first read.
         if in_memory.values().any(|counts| counts.events + counts.waiting == 0) {
-            let later_events = self.trace_stored(&unrecorded_rows, Some(started_at)).await?;
-            for (event, later) in stored.iter_mut().filter(|it| it.is_none()).zip(later_events) {
-                *event = later;
+            let later_traces = self.trace_stored(&unrecorded_rows, Some(started_at)).await?;
+            let undecided = stored.iter_mut().filter(|it| it.event.is_none());
+            for (first, later) in undecided.zip(later_traces) {
+                first.event = later.event;
             }
         }
 
-        let events = rows.iter().zip(stored).map(|(row, event)| {
-            event.unwrap_or_else(|| self.trace_unrecorded_row(row, in_memory.get(&row.id).copied()))
+        let events = rows.iter().zip(stored).map(|(row, StoredTrace { event, history })| {
+            event.unwrap_or_else(|| {
+                let event = self.trace_unrecorded_row(row, in_memory.get(&row.id).copied());
+                event.with_other_outcomes(&history)
+            })
         });
         Ok(events.collect())
     }
 
-    /// Returns what `pgoutbox.parked` and the receipts say about each of `rows`, if anything. The
-    /// rows all belong to one table, whose receipts are scanned once. `since` is the time of an
-    /// earlier scan that has found none for these rows.
+    /// Returns what `pgoutbox.parked` and the receipts say about each of `rows`. The rows all
+    /// belong to one table, whose receipts are scanned once. `since` is the time of an earlier scan
+    /// that has left these rows undecided.
     async fn trace_stored(
         &self,
         rows: &[&OutboxRow],
         since: Option<Timestamp>,
-    ) -> Result<Vec<Option<TracedEvent>>, Failure> {
+    ) -> Result<Vec<StoredTrace>, Failure> {
         let Some(OutboxRow { table, state, .. }) = rows.first() else { return Ok(Vec::new()) };
 
         let mut parked_events = Vec::new();
@@ -323,7 +334,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         let sources = SourceIndex::new(&all_sources, &KnownTables::new(state)).of_table(table);
         let receipts = find_receipts(&self.session, &sources, &wanted).await?;
 
-        let mut events = Vec::new();
+        let mut traces = Vec::new();
         for ((row, parked), receipts) in rows.iter().zip(parked_events).zip(receipts) {
             let history = History::new(receipts);
             // A later delivery outdates a skip or a dead letter. An event that still waits can be
@@ -334,16 +345,17 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
                     parked.outcome.state == EventState::Parked && row.created_at.is_some();
                 is_certain || !history.deciding().is_some_and(|it| parked.is_superseded_by(it))
             });
-            events.push(match current_parked {
+            let event = match current_parked {
                 Some(parked) => Some(parked.with_row(row).with_other_outcomes(&history)),
                 None => TracedEvent::of_row(row).with_history(&history),
-            });
+            };
+            traces.push(StoredTrace { event, history });
         }
-        Ok(events)
+        Ok(traces)
     }
 
-    /// Determines the state of a row that is not parked and has no receipt. `in_memory` is the
-    /// relay's answer, if it has given one.
+    /// Determines the state of a row that is not parked and has no receipt, except those of
+    /// redirected resends. `in_memory` is the relay's answer, if it has given one.
     fn trace_unrecorded_row(
         &self,
         row: &OutboxRow,
@@ -459,6 +471,9 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             });
             let event = match current_parked {
                 Some(parked) => Some(parked.with_other_outcomes(&history)),
+                None if history.deciding().is_none() => {
+                    TracedEvent::new(id, Some(&table)).with_only_copies(&history)
+                }
                 None => TracedEvent::new(id, Some(&table)).with_history(&history),
             };
             if let Some(event) = event {

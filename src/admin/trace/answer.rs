@@ -156,9 +156,9 @@ impl TracedEvent {
         }
     }
 
-    /// Describes the event by its receipts. Returns `None` if it has none.
+    /// Describes the event by its receipts. Returns `None` if none of them decides its state.
     pub(super) fn with_history(self, history: &History) -> Option<Self> {
-        let Some(deciding) = history.deciding() else { return self.with_only_copies(history) };
+        let deciding = history.deciding()?;
         let outcome = EventOutcome::of(deciding);
         let next_step =
             if outcome.state == EventState::Delivered { None } else { self.resend_step() };
@@ -172,22 +172,22 @@ impl TracedEvent {
         })
     }
 
-    /// Describes an event whose receipts are all from redirected resends. Returns `None` if it has
-    /// no receipts.
-    fn with_only_copies(self, history: &History) -> Option<Self> {
+    /// Describes an event that has no row, and whose receipts are all from redirected resends.
+    /// Returns `None` if it has no receipts.
+    pub(super) fn with_only_copies(self, history: &History) -> Option<Self> {
         let other_outcomes = history.outcomes_except(/* shown */ None);
         if other_outcomes.is_empty() {
             return None;
         }
-        let event = Self { other_outcomes, next_step: self.resend_step(), ..self };
+        let event = Self { other_outcomes, ..self };
         Some(event.with_state(
             EventState::Unknown,
             "unknown: its only receipts are those of resends to another destination",
         ))
     }
 
-    /// Adds the outcomes in `history` to an event from `pgoutbox.parked`, except the receipt of the
-    /// skip or dead letter that its state already describes.
+    /// Adds the outcomes in `history` to an event whose state was found elsewhere, except the
+    /// receipt of a skip or dead letter that this state already describes.
     pub(super) fn with_other_outcomes(self, history: &History) -> Self {
         let own_receipt =
             history.deciding().filter(|it| EventOutcome::of(it).state == self.outcome.state);
