@@ -72,7 +72,7 @@ impl ResendTable {
         only: bool,
     ) -> Result<Vec<Self>, Failure> {
         let is_selected = |table: &Table| includes_table(filter, &table.name);
-        let advice = "until then, select another table with `--table NAME`";
+        let advice = "until then, select another table (`--table NAME` on the command line)";
         let select_tables = |catalog: &Catalog| {
             catalog.readable_tables_for_selection(&config.source, is_selected, advice)
         };
@@ -122,7 +122,8 @@ impl ResendTable {
                 });
                 was_selected_before_rename || includes_table(&job.filter, &table.name)
             };
-            let advice = "to resend another table first, cancel this resend and use `--table NAME`";
+            let advice = "to resend another table first, cancel this resend and select that table \
+                          (`--table NAME` on the command line)";
             catalog.readable_tables_for_selection(&config.source, is_selected, advice)
         };
         let mut tables =
