@@ -7,7 +7,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -28,7 +28,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -52,7 +52,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -71,7 +71,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -96,7 +96,7 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
     helm.sh/chart: pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde
     pgoutbox/config-of: shop-pgoutbox
     team: shop
@@ -119,7 +119,7 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
     helm.sh/chart: pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde
     pgoutbox/config-of: shop-pgoutbox
     team: shop
@@ -144,7 +144,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -167,7 +167,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -194,7 +194,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -237,7 +237,7 @@ spec:
               fieldPath: status.podIP
         - name: PGOUTBOX_STAY_HALTED
           value: "true"
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -310,7 +310,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -353,7 +353,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         name: init
         resources:
           limits:
@@ -398,7 +398,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -438,7 +438,7 @@ spec:
             envFrom:
             - secretRef:
                 name: shop-admin
-            image: pgoutbox:0.9.0
+            image: pgoutbox:0.10.0
             name: admin
             resources:
               limits:
@@ -482,7 +482,7 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
     helm.sh/chart: pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde
     team: shop
     tier: common
@@ -503,7 +503,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -523,7 +523,7 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
+    app.kubernetes.io/version: 0.10.0
     helm.sh/chart: pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde
     pgoutbox/config-of: shop-pgoutbox
     team: shop
@@ -546,7 +546,7 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "pgoutbox-1.0.0_0123456789abcdef0123456789abcdef0123456789abcde"
     team: shop
@@ -590,7 +590,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         name: reshard
         resources:
           limits:

@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   podSelector:
     matchLabels:
@@ -36,9 +36,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   maxUnavailable: 1
   # Pods that are unready during a broker outage must not block eviction.
@@ -58,9 +58,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/shop
 
@@ -74,8 +74,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
@@ -97,9 +97,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -118,9 +118,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     example.com/owner: shop
 spec:
@@ -145,9 +145,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   replicas: 3
   # A new pod must be ready, on standby, before an old pod stops.
@@ -283,9 +283,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   suspend: true
   schedule: "@yearly"
@@ -390,8 +390,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     release: kube-prometheus-stack
 spec:
   selector:
@@ -410,9 +410,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/shop
     helm.sh/hook: pre-install,pre-upgrade
@@ -429,8 +429,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -450,9 +450,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation

@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   maxUnavailable: 1
   # Pods that are unready during a broker outage must not block eviction.
@@ -29,9 +29,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 
 ---
 # Source: pgoutbox/templates/secret.yaml
@@ -43,8 +43,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
@@ -65,9 +65,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   replicas: 2
   # A new pod must be ready, on standby, before an old pod stops.
@@ -97,7 +97,7 @@ spec:
               fieldPath: status.podIP
         - name: PGOUTBOX_STAY_HALTED
           value: "true"
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -170,9 +170,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   suspend: true
   schedule: "@yearly"
@@ -200,7 +200,7 @@ spec:
             envFrom:
             - secretRef:
                 name: shop-admin
-            image: pgoutbox:0.9.0
+            image: pgoutbox:0.10.0
             name: admin
             resources:
               limits:
@@ -241,9 +241,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     argocd.argoproj.io/hook: Sync
     helm.sh/hook: post-install,pre-upgrade
@@ -260,8 +260,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     argocd.argoproj.io/hook: Sync
@@ -282,9 +282,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     argocd.argoproj.io/hook: Sync
     helm.sh/hook: post-install,pre-upgrade
@@ -313,7 +313,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         name: init
         resources:
           limits:

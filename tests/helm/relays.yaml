@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   maxUnavailable: 1
   # Pods that are unready during a broker outage must not block eviction.
@@ -28,9 +28,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     pgoutbox/init-checksum: 1c88acad0f
 type: Opaque
@@ -50,9 +50,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   # The web UI previews a resend of old events (docs/resend.md) before it starts one. Both requests
   # must reach the same pod, because only that pod has the plan.
@@ -75,9 +75,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   replicas: 2
   # A new pod must be ready, on standby, before an old pod stops.
@@ -110,7 +110,7 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -189,9 +189,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   suspend: true
   schedule: "@yearly"
@@ -219,7 +219,7 @@ spec:
             envFrom:
             - secretRef:
                 name: pgoutbox-admin
-            image: pgoutbox:0.9.0
+            image: pgoutbox:0.10.0
             name: admin
             resources:
               limits:
@@ -265,9 +265,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -279,6 +279,7 @@ data:
   "_retired-initech.yaml": "ZXh0ZW5kczogX2Jhc2UueWFtbApuYW1lOiBpbml0ZWNoCnNvdXJjZToKICBwb3N0Z3JlczoKICAgIHNsb3Q6IGluaXRlY2gKICAgIHVybDogcG9zdGdyZXM6Ly9yZWxheUBkYi5leGFtcGxlLmNvbS9pbml0ZWNo"
   "acme.yaml": "ZXh0ZW5kczogX2Jhc2UueWFtbApuYW1lOiBhY21lCnNvdXJjZToKICBwb3N0Z3JlczoKICAgIHNsb3Q6IGFjbWUKICAgIHVybDogcG9zdGdyZXM6Ly9yZWxheUBkYi5leGFtcGxlLmNvbS9hY21l"
   "globex.yaml": "IyBUZXh0IHJlYWNoZXMgdGhlIHJlbGF5IHVuY2hhbmdlZC4Kc291cmNlOiB7cG9zdGdyZXM6IHt1cmw6ICJwb3N0Z3JlczovL3JlbGF5QGRiLmV4YW1wbGUuY29tL2dsb2JleCIsIHNsb3Q6IGdsb2JleH19CmdyYWNlX3BlcmlvZDogNDBzCmV4dGVuZHM6ICJfYmFzZS55YW1sIgpuYW1lOiAiZ2xvYmV4Igo="
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: v1
@@ -288,9 +289,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -302,6 +303,7 @@ data:
   "_retired-initech.yaml": "ZXh0ZW5kczogX2Jhc2UueWFtbApuYW1lOiBpbml0ZWNoCnNvdXJjZToKICBwb3N0Z3JlczoKICAgIHNsb3Q6IGluaXRlY2gKICAgIHVybDogcG9zdGdyZXM6Ly9yZWxheUBkYi5leGFtcGxlLmNvbS9pbml0ZWNo"
   "acme.yaml": "ZXh0ZW5kczogX2Jhc2UueWFtbApuYW1lOiBhY21lCnNvdXJjZToKICBwb3N0Z3JlczoKICAgIHNsb3Q6IGFjbWUKICAgIHVybDogcG9zdGdyZXM6Ly9yZWxheUBkYi5leGFtcGxlLmNvbS9hY21l"
   "globex.yaml": "IyBUZXh0IHJlYWNoZXMgdGhlIHJlbGF5IHVuY2hhbmdlZC4Kc291cmNlOiB7cG9zdGdyZXM6IHt1cmw6ICJwb3N0Z3JlczovL3JlbGF5QGRiLmV4YW1wbGUuY29tL2dsb2JleCIsIHNsb3Q6IGdsb2JleH19CmdyYWNlX3BlcmlvZDogNDBzCmV4dGVuZHM6ICJfYmFzZS55YW1sIgpuYW1lOiAiZ2xvYmV4Igo="
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -311,9 +313,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
@@ -345,7 +347,7 @@ spec:
         envFrom:
         - secretRef:
             name: pgoutbox-admin
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         name: init
         resources:
           limits:
@@ -382,6 +384,7 @@ spec:
               name: shop-pgoutbox-init-relays
           - secret:
               name: pgoutbox
+
 ---
 # Source: pgoutbox/templates/jobs.yaml
 apiVersion: batch/v1
@@ -391,9 +394,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
@@ -422,7 +425,7 @@ spec:
         envFrom:
         - secretRef:
             name: pgoutbox-admin
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         name: validate
         resources:
           limits:

@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "0"
 spec:
   maxUnavailable: 1
@@ -30,9 +30,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "1"
 spec:
   maxUnavailable: 1
@@ -53,9 +53,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "2"
 spec:
   maxUnavailable: 1
@@ -77,8 +77,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
@@ -100,9 +100,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -121,9 +121,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "0"
 spec:
   # The web UI previews a resend of old events (docs/resend.md) before it starts one. Both requests
@@ -148,9 +148,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "1"
 spec:
   # The web UI previews a resend of old events (docs/resend.md) before it starts one. Both requests
@@ -175,9 +175,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "2"
 spec:
   # The web UI previews a resend of old events (docs/resend.md) before it starts one. Both requests
@@ -202,9 +202,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "0"
 spec:
   replicas: 2
@@ -244,7 +244,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -320,9 +320,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "1"
 spec:
   replicas: 2
@@ -362,7 +362,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -438,9 +438,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
     pgoutbox/shard: "2"
 spec:
   replicas: 2
@@ -480,7 +480,7 @@ spec:
         envFrom:
         - secretRef:
             name: shop
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -558,9 +558,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   suspend: true
   schedule: "@yearly"
@@ -592,7 +592,7 @@ spec:
                 name: shop
             - secretRef:
                 name: shop-admin
-            image: pgoutbox:0.9.0
+            image: pgoutbox:0.10.0
             name: admin
             resources:
               limits:
@@ -638,8 +638,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
 spec:
   selector:
     matchLabels:
@@ -657,8 +657,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -679,8 +679,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     helm.sh/hook: pre-upgrade
@@ -700,9 +700,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
@@ -738,7 +738,7 @@ spec:
             name: shop
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         name: init
         resources:
           limits:
@@ -783,9 +783,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
@@ -823,7 +823,7 @@ spec:
             name: shop
         - secretRef:
             name: shop-admin
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         name: reshard
         resources:
           limits:

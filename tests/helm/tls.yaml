@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   maxUnavailable: 1
   # Pods that are unready during a broker outage must not block eviction.
@@ -29,8 +29,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
     pgoutbox/config-of: shop-pgoutbox
   annotations:
     argocd.argoproj.io/compare-options: IgnoreExtraneous
@@ -52,9 +52,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -73,9 +73,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   # The web UI previews a resend of old events (docs/resend.md) before it starts one. Both requests
   # must reach the same pod, because only that pod has the plan.
@@ -98,9 +98,9 @@ metadata:
   labels:
     app.kubernetes.io/name: pgoutbox
     app.kubernetes.io/instance: "shop"
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "pgoutbox-0.9.0"
+    helm.sh/chart: "pgoutbox-0.10.0"
 spec:
   replicas: 2
   # A new pod must be ready, on standby, before an old pod stops.
@@ -130,7 +130,7 @@ spec:
               fieldPath: status.podIP
         - name: PGOUTBOX_STAY_HALTED
           value: "true"
-        image: pgoutbox:0.9.0
+        image: pgoutbox:0.10.0
         livenessProbe:
           httpGet:
             path: /livez
@@ -213,8 +213,8 @@ metadata:
     app.kubernetes.io/instance: shop
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pgoutbox
-    app.kubernetes.io/version: 0.9.0
-    helm.sh/chart: pgoutbox-0.9.0
+    app.kubernetes.io/version: 0.10.0
+    helm.sh/chart: pgoutbox-0.10.0
 spec:
   selector:
     matchLabels:
