@@ -2,11 +2,11 @@
 //! such as a growing lag, and comes from the [`MetricDefinition`]. The *cause*, such as an
 //! unreachable broker, and its fix come from the [`Diagnosis`] of the relay's current problems.
 
-use super::figures::MetricDefinition;
+use super::figures::{LatentCauses, MetricDefinition};
 use super::problem::{Diagnosis, Problem, ProblemKind};
 use super::readings::Readings;
 use crate::config::AlertMetric as M;
-use crate::primitives::advice::Advice;
+use crate::primitives::advice::{Advice, CHECK};
 use crate::relay::status::state::{Clause, RelayStatus, ReportedFailure, StatedFailures};
 
 /// How many items of a list, such as topics or further causes, an alert's text shows.
@@ -167,7 +167,10 @@ impl Readings {
 
 /// Returns the text of `cause`, followed by those parts of the symptom that add something to it.
 fn lead_with_cause(metric: M, cause: Problem, symptom: Option<Explanation>) -> Explanation {
-    let Problem { kind, cause: mut headline, mut fix, detail, mut failures, .. } = cause;
+    // A cause that is harmless by itself, such as a backfill, can still cost the slot or the disk.
+    let omits_cause_fix = cause.needs_no_action() && concerns_retained_wal(metric);
+    let Problem { kind, cause: mut headline, fix, detail, mut failures, .. } = cause;
+    let mut fixes = if omits_cause_fix { Vec::new() } else { vec![fix] };
     let mut details = Vec::from_iter(detail);
     let mut clauses = Vec::new();
     if let Some(symptom) = symptom {
@@ -178,17 +181,23 @@ fn lead_with_cause(metric: M, cause: Problem, symptom: Option<Explanation>) -> E
         // Once the slot or the database is gone, only its recovery helps.
         let is_source_gone = kind == ProblemKind::SlotLost
             || (kind == ProblemKind::SourceUnreachable && metric == M::MonitorUp);
-        if !is_stated
-            && !is_source_gone
-            && let Some(symptom_fix) = symptom.fix
-        {
-            fix = format!("{fix}; {symptom_fix}");
+        if !is_stated && !is_source_gone {
+            fixes.extend(symptom.fix);
         }
         failures.add_all(&symptom.failures);
         details.extend(symptom.details);
         clauses = symptom.clauses;
     }
-    Explanation { headline, details, fix: Some(fix), failures, clauses }
+    if fixes.is_empty() {
+        fixes.push(format!("see what holds the slot back with `{CHECK}`"));
+    }
+    Explanation { headline, details, fix: Some(fixes.join("; ")), failures, clauses }
+}
+
+/// Whether `metric` measures what the slot retains, or how near the slot is to being lost.
+fn concerns_retained_wal(metric: M) -> bool {
+    let latent = MetricDefinition::of(metric).relation.latent;
+    matches!(latent, LatentCauses::SlotHolders | LatentCauses::WalHolders)
 }
 
 /// Whether a problem of this kind already states the symptom of `metric` in its own words. For

@@ -260,6 +260,11 @@ impl Problem {
         has_error_in_detail.then_some(self.cause.as_str())
     }
 
+    /// Whether the fix tells the operator that the problem ends by itself.
+    pub(super) fn needs_no_action(&self) -> bool {
+        self.fix.starts_with(causes::NO_ACTION)
+    }
+
     /// Links the problem to the configured runbook for its kind. A problem of the kind `Alert`
     /// keeps its alert's runbook.
     pub(super) fn link_runbook(&mut self, alerts: &AlertsConfig) {

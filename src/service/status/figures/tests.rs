@@ -635,6 +635,27 @@ fn faults_of_the_slot_walsender_and_publication_are_reported() {
 }
 
 #[test]
+fn an_alert_about_retained_wal_never_says_that_no_action_is_needed() {
+    let mut slot = monitor_report();
+    slot.slot.as_mut().unwrap().wal_status = Some("unreserved".to_owned());
+    slot.backfill = Some(serde_json::from_value(serde_json::json!({})).unwrap());
+    let readings = readings_of(streaming_relay(), slot);
+    for (metric, expected) in [
+        (M::SlotWalStatus, "max_slot_wal_keep_size"),
+        (M::SlotSecondsToFullDisk, "enlarge the volume"),
+        (M::SlotRetainedWalBytes, "see what holds the slot back"),
+    ] {
+        let Explanation { headline, fix, .. } = readings.explain(metric);
+        let fix = fix.unwrap();
+        assert!(headline.starts_with("a backfill is running"), "{headline}");
+        assert!(fix.contains(expected) && !fix.contains("no action"), "{fix}");
+    }
+
+    // A delay alone does end with the backfill.
+    assert!(readings.explain(M::SlotLagSeconds).fix.unwrap().starts_with("no action is needed"));
+}
+
+#[test]
 fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     let gap = |table: &str, fix: Option<&str>| TableGap {
         is_loss: false,

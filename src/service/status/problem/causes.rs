@@ -30,7 +30,7 @@ use crate::service::status::{FailingReceiver, RankedGaps, StatusSnapshot};
 const EFFECT_DELIVERY_STOPPED: &str = "no events are delivered; they wait in the database";
 const EFFECT_KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
 const EFFECT_TABLE_GROWS: &str = "delivery is unaffected, but the table grows";
-const NO_ACTION: &str = "no action is needed";
+pub(super) const NO_ACTION: &str = "no action is needed";
 
 /// The SQLSTATE of "permission denied".
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
