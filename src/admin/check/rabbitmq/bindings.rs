@@ -3,7 +3,9 @@
 //! supplies a [`Topology`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 
+use super::name::Name;
 use super::target::Target;
 use super::topology::{RoutingOutcome, Topology};
 use crate::relay::status::state::list_routing_keys;
@@ -83,8 +85,10 @@ pub(super) fn check(
     }
 
     for (exchange, routing_keys) in unbound {
-        errors
-            .push(unbound_error(subject, exchange, &routing_keys).fix(fixes.bind_queue(exchange)));
+        let names: Vec<Name> =
+            routing_keys.iter().map(|key| Name::Exact((*key).to_owned())).collect();
+        let fix = fixes.bind_queue(&exchange_to_bind(topology, exchange, &names));
+        errors.push(unbound_error(subject, exchange, &routing_keys).fix(fix));
     }
     findings.extend(truncate_with_count(errors));
     findings.extend(truncate_with_count(indirect_delay_warnings(subject, topology, targets)));
@@ -150,9 +154,22 @@ fn check_template(
             "exchange `{exchange}` has no queue for any routing key of route {number}: the broker \
              would return its events as unroutable"
         );
-        return Some(Finding::warning(subject, message).fix(fixes.bind_queue(exchange)));
+        let source = exchange_to_bind(topology, exchange, slice::from_ref(&target.routing_key));
+        return Some(Finding::warning(subject, message).fix(fixes.bind_queue(&source)));
     }
     note("missing bindings that no existing row needs")
+}
+
+/// Returns the last exchange that the events to `entry` reach, if there is exactly one, and else
+/// `entry`. A queue that is bound to an earlier exchange would bypass the routing of the later
+/// ones.
+fn exchange_to_bind(topology: &Topology, entry: &str, routing_keys: &[Name]) -> String {
+    let mut last: BTreeSet<String> =
+        routing_keys.iter().flat_map(|key| topology.last_exchanges(entry, key)).collect();
+    match last.pop_first() {
+        Some(only) if last.is_empty() => only,
+        _ => entry.to_owned(),
+    }
 }
 
 /// Warns of each route that reaches a delayed exchange through an ordinary one, where the sink
@@ -216,7 +233,6 @@ fn truncate_with_count(mut findings: Vec<Finding>) -> Vec<Finding> {
 mod tests {
     use serde_json::{Value, from_value, json};
 
-    use super::super::name::Name;
     use super::*;
 
     /// Builds a topology without policies from the management API's JSON. Each binding is
@@ -327,6 +343,28 @@ mod tests {
         let warnings = indirect_delay_warnings("s", &topology, &["events", "later"].map(target));
         let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
         assert!(warning.message.contains("`later` through `events`"), "{warning:?}");
+    }
+
+    #[test]
+    fn the_fix_binds_the_queue_to_the_only_last_exchange() {
+        let exchange =
+            |name: &str, kind: &str| json!({"name": name, "type": kind, "durable": true});
+        let exchanges =
+            json!([exchange("front", "fanout"), exchange("a", "topic"), exchange("b", "topic")]);
+        let mut topology = topology(exchanges, json!([]), json!([]));
+        let destinations = BTreeSet::from([("front".to_owned(), "order.E".to_owned())]);
+        let fixes = TopologyFixes::new("http://mq:15672", "/");
+        // The second binding makes the choice ambiguous.
+        for (bound, expected) in [("a", "a"), ("b", "front")] {
+            let bindings = json!([{
+                "source": "front", "destination": bound, "destination_type": "exchange",
+                "routing_key": "",
+            }]);
+            topology.add_bindings(from_value(bindings).unwrap());
+            let findings = check("s", &topology, &[], &destinations, &BTreeSet::new(), &fixes);
+            let [error] = findings.as_slice() else { panic!("{findings:?}") };
+            assert_eq!(error.fix, Some(fixes.bind_queue(expected)));
+        }
     }
 
     #[test]

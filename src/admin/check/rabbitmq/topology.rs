@@ -288,6 +288,17 @@ impl Topology {
         self.reach(entry, routing_key).exchanges.into_iter().find(|name| is_delayed(name))
     }
 
+    /// Returns the exchanges that the messages to `entry` with `routing_key` reach, and that are
+    /// bound to no further exchange on their way.
+    pub(super) fn last_exchanges(&self, entry: &str, routing_key: &Name) -> Vec<String> {
+        let reached = self.reach(entry, routing_key).exchanges;
+        let leads_on = |binding: &Binding| {
+            binding.destination_type == "exchange" && reached.contains(&binding.destination)
+        };
+        let last = reached.iter().filter(|name| !self.bindings_of(name).iter().any(leads_on));
+        last.cloned().collect()
+    }
+
     /// Returns what the exchange `name` hashes, if it is a consistent hash exchange.
     pub(super) fn hash_input(&self, name: &str) -> Option<HashInput> {
         let exchange =
