@@ -103,7 +103,7 @@ pub(super) async fn read_objects(
     // looks up a delayed exchange's bindings in that index.
     let has_delayed_topic = topology.exchanges.values().any(Exchange::is_delayed_topic);
     if has_delayed_topic && can_run_delay_plugin_on_khepri(&broker.rabbitmq_version) {
-        // The tag `management` does not allow this request either.
+        // Some versions allow this request only with the tag `administrator`.
         let flags = api.get::<Vec<FeatureFlag>>("/api/feature-flags").await;
         topology.delayed_topic_bindings = match flags {
             Ok(flags) if uses_khepri(&flags) => DelayedTopicBindings::Ignored,
