@@ -232,8 +232,8 @@ impl Preflight {
         if let Some(name) = &context.config.source.slot {
             slot::check(context, name, self).await?;
         }
-        if purpose == PreflightPurpose::Start {
-            isolation::tolerate_isolated_errors(self);
+        if purpose != PreflightPurpose::Validate {
+            isolation::tolerate_isolated_errors(self, purpose);
         }
         self.findings
             .extend(server::check_replication_settings(context, self.slot.as_ref()).await?);

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::table::subject;
-use super::{Preflight, is_missing_grant};
+use super::{Preflight, PreflightPurpose, is_missing_grant};
 use crate::outbox::{Role, RoleSource, Shape};
 use crate::postgres::store::RelayView;
 use crate::postgres::table::{Catalog, Table};
@@ -52,9 +52,11 @@ pub(super) fn check_configured_columns(
 /// have survived them and has another table to serve. The session then treats the table as if the
 /// fault had begun while it ran: it pins the table, and confirms nothing until it is published.
 ///
-/// That needs stored state which already lists the table's name or pattern. For a table that is new
-/// to the configuration, the fault is a mistake in the setup.
-pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight) {
+/// A standby needs no other table, because it has already started.
+///
+/// The stored state must already list the table's name or pattern. For a table that is new to the
+/// configuration, the fault is a mistake in the setup.
+pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight, purpose: PreflightPurpose) {
     let Preflight { findings, coverage: Some(coverage), view: Some(view), .. } = preflight else {
         return;
     };
@@ -79,7 +81,8 @@ pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight) {
 
     let errors = findings.iter().filter(|finding| is_error(finding));
     let faulty_oids: HashSet<u32> = errors.filter_map(table_of).map(|table| table.oid).collect();
-    if catalog.tables.keys().all(|oid| faulty_oids.contains(oid)) {
+    let is_every_table_faulty = catalog.tables.keys().all(|oid| faulty_oids.contains(oid));
+    if is_every_table_faulty && purpose == PreflightPurpose::Start {
         return;
     }
 

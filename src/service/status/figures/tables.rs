@@ -3,6 +3,7 @@
 use super::relation::{EVENTS_DELAYED, Relation};
 use super::{Gauge, MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::postgres::jobs::schedule::ScheduleStatus;
+use crate::postgres::store::TableGap;
 use crate::primitives::advice::{AUDIT, CHECK};
 use crate::relay::status::state::ReportedFailure;
 use crate::service::status::held_tables::held_tables;
@@ -87,9 +88,16 @@ pub(super) const TABLE_GAPS: MetricDefinition = MetricDefinition {
 };
 
 /// Counts the gaps that the relay cannot repair without an operator.
+///
+/// A standby has no value while a table is unpublished. The active instance pages for that, and the
+/// standby has no alert for the publication that would hold this one back.
 pub(super) const MANUAL_TABLE_GAPS: MetricDefinition = MetricDefinition {
     value: |readings| {
-        count_with_held_tables(readings, &RankedGaps::needing_operator(&readings.sample()?.gaps))
+        let gaps = &readings.sample()?.gaps;
+        if readings.relay.ownership.is_standby() && gaps.iter().any(TableGap::is_unpublished) {
+            return None;
+        }
+        count_with_held_tables(readings, &RankedGaps::needing_operator(gaps))
     },
     value_for_rules: measured_value,
     symptom: no_symptom,

@@ -2,7 +2,10 @@
 //! taken its name. The scenarios cover WAL mode, and a configuration whose pattern matches both
 //! tables. They also test which rows of the old table count as processed.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::fixture::{
     Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_equal,
@@ -18,6 +21,7 @@ scenarios!(
     the_old_table_is_reported_and_pruned_under_its_new_name,
     the_last_rows_of_a_named_table_leave_no_gap,
     the_last_rows_of_a_table_of_a_pattern_leave_no_gap,
+    a_standby_outlasts_the_replacement_without_paging,
     a_row_that_the_old_table_gets_while_unpublished_is_a_gap,
     a_row_under_the_new_name_halts_the_relay_whatever_its_columns,
 );
@@ -193,6 +197,36 @@ async fn the_last_rows_of_a_table_of_a_pattern_leave_no_gap(
 ) -> ScenarioResult {
     fixture.set_source_option("tables", json!(["public.*box"]));
     the_last_rows_of_a_named_table_leave_no_gap(fixture).await
+}
+
+/// Only the active instance pages. The standby takes over before the new table is published, and
+/// then pages with the same alert.
+async fn a_standby_outlasts_the_replacement_without_paging(fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    let mut active = fixture.start_relay().await;
+    // The timeout is also the interval at which a standby repeats the checks of its start.
+    let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "10s");
+    let mut standby = Relay::start(&settings.with_free_http_port());
+    standby.wait_state("standby").await;
+
+    let first_row = insert_event_sql("outbox", 1);
+    fixture.run_sql(&format!("BEGIN; {REPLACE_OUTBOX}; {first_row}; COMMIT")).await;
+    let has_paged =
+        |status: &Value| status["alerts"].to_string().contains("PgoutboxPublicationGap");
+    active.wait_status("the page", has_paged).await;
+    let sees_gap = |status: &Value| status["monitor"]["gaps"].to_string().contains("not cover");
+    standby.wait_status("the new table's gap", sees_gap).await;
+
+    // This outlasts both that interval and the delay of `PgoutboxTableGap`.
+    sleep(Duration::from_secs(20)).await;
+    let status = standby.wait_status("the standby", |status| status["state"] == "standby").await;
+    assert!(!status["alerts"].to_string().contains("Gap"), "{status}");
+
+    drop(active);
+    standby.wait_status("the page after the takeover", has_paged).await;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    fixture.insert_event(2).await;
+    expect_first_deliveries(&standby, &[1, 2]).await
 }
 
 /// The slot lacks event 3, although its table is published again before the relay's next check.
