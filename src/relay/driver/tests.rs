@@ -1,6 +1,6 @@
-//! Tests that a session's end leaves no event in a sink's client that could arrive after later ones
-//! of its key, and that a quiet session omits its ticks without reacting later. The clock is
-//! paused, and each test decides when the sink's recall ends.
+//! Tests that a session's end leaves no request unanswered, and no event in a sink's client that
+//! could arrive after later ones of its key, and that a quiet session omits its ticks without
+//! reacting later. The clock is paused, and each test decides when the sink's recall ends.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::handover::{RECALL_TIMEOUT, REOPEN_PATIENCE};
 use super::ticker::MAX_SUSPENSION;
@@ -18,11 +18,12 @@ use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::relay::backend::{Storage, Stream};
-use crate::relay::control::RequestSender;
+use crate::relay::control::{ParkedRequest, RequestReceiver, RequestSender};
 use crate::relay::core::{Dispatch, Pipeline, TICK_INTERVAL};
 use crate::relay::pause::{PauseChannel, Pauses};
 use crate::relay::source::{Health, Source};
 use crate::relay::status::liveness::Liveness;
+use crate::relay::store::{Store, StoreAnswer, StoreContent, StoreJob};
 use crate::relay::{LastingState, StopRequest, StopSignal};
 use crate::routing::RoutedEvent;
 use crate::sink::{Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Recall, SinkClient};
@@ -135,6 +136,15 @@ impl Peer {
 
     /// Runs one session to its end, and returns the sinks with its outcome.
     async fn run_session(&self) -> (SessionOutcome<Self>, Dispatch) {
+        let (_request_sender, requests) = RequestSender::new();
+        self.run_session_with(requests, /* store */ None).await
+    }
+
+    async fn run_session_with(
+        &self,
+        mut requests: RequestReceiver,
+        store: Option<Store>,
+    ) -> (SessionOutcome<Self>, Dispatch) {
         let text = "source: {postgres: {url: unused, slot: unused}}
 sinks: {out: {kafka: {brokers: 'unused:1'}}}
 routes: [{sink: out, topic: orders}]";
@@ -154,7 +164,6 @@ routes: [{sink: out, topic: orders}]";
 
         let (stop_sender, mut stop) = StopSignal::new();
         stop_sender.send_replace(self.scenario.stop);
-        let (_request_sender, mut requests) = RequestSender::new();
         let channels = RelayChannels {
             sink_updates: &self.sink_updates,
             requests: &mut requests,
@@ -165,12 +174,16 @@ routes: [{sink: out, topic: orders}]";
             instances: &lasting.instances,
         };
         let (_batch_sender, batches) = mpsc::channel(1);
+        let storage = match store {
+            Some(_) => Storage::Ready(StoreContent::default()),
+            None => Storage::Ephemeral(Failure::transient("the test has no store")),
+        };
         let stream = Stream {
             source: self.clone(),
             batches,
             start: Position::default(),
-            store: None,
-            storage: Storage::Ephemeral(Failure::transient("the test has no store")),
+            store,
+            storage,
             resender: None,
         };
         let driver = Driver::new(&mut pipeline, &config.sinks, channels, stream);
@@ -233,6 +246,27 @@ async fn a_reopening_recalls_its_events_before_their_keys_move_to_new_lanes() {
     dispatch.apply_new_lanes();
     assert_eq!(peer.calls(), [Call::ReleaseStream, ABORT, Call::AdoptLanes]);
     assert!(!peer.mailbox.admit(), "a new lane could overtake the former one");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reopening_answers_the_request_that_it_has_accepted() {
+    let slow_store = Store::spawn(|mut jobs, answers| async move {
+        while let Some(job) = jobs.recv().await {
+            if let StoreJob::ApplyRequest(_) = job {
+                sleep(TICK_INTERVAL * 3).await;
+                let applied = Ok((Vec::new(), StoreContent::default()));
+                answers.send(StoreAnswer::RequestApplied(applied)).await.unwrap();
+            }
+        }
+    });
+    let peer = Peer::new(Scenario { needs_reopen: true, ..Scenario::default() });
+    let (sender, requests) = RequestSender::new();
+
+    let request = sender.send_request(ParkedRequest::Refresh);
+    let session = Box::pin(peer.run_session_with(requests, Some(slow_store)));
+    let (answer, (outcome, _)) = tokio::join!(request, session);
+    answer.unwrap();
+    assert!(matches!(outcome, SessionOutcome::Reopen));
 }
 
 #[tokio::test(start_paused = true)]
