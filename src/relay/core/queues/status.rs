@@ -393,15 +393,101 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::outbox::{INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
     use crate::primitives::timestamp::Timestamp;
+    use crate::relay::core::queues::QueueId;
     use crate::relay::core::queues::fixture::{ParkedKey, held_event};
     use crate::relay::parked::{ParkedTotals, Refusal};
+    use crate::routing::{TABLE_GAP_CODE, UNMATCHED_CODE};
 
     /// Checks on the catch-up and on pending store jobs, as every tick does, and returns the status
     /// while every broker is up.
     fn status_at(queues: &mut Queues, now: Instant) -> ParkedStatus {
         queues.observe_catch_up(now);
         queues.report(|_sink| String::new(), |_sink| true, now)
+    }
+
+    /// Holds the event `number` without a route, with an error that names the table `tenant`. That
+    /// number also serves as the table-wide key.
+    fn hold_unrouted(queues: &mut Queues, tenant: u64, number: u64, code: &str) -> GroupId {
+        let now = Instant::now();
+        let event = held_event(number, now);
+        let queue = QueueId::new(/* sink */ None, Some(tenant), event.place);
+        let cause = Cause {
+            sink: None,
+            destination: String::new(),
+            failure: Failure::fixable(format!("table {tenant} is held")).code(code),
+            event_id: event.id.clone(),
+            since: Timestamp::from_micros(0),
+            age: None,
+        };
+        queues.hold_rejected(queue, event, cause, now);
+        queues.group_of(queue).unwrap()
+    }
+
+    /// Holds the event `number`, which has a route and has not failed itself, in `group`.
+    fn hold_routed(queues: &mut Queues, number: u64, group: GroupId) {
+        let event = held_event(number, Instant::now());
+        let queue = QueueId::new(Some(SinkIndex(0)), Some(number), event.place);
+        queues.hold_behind(queue, event, group);
+    }
+
+    fn only_obstacle(queues: &mut Queues) -> ObstacleStatus {
+        let mut obstacles = status_at(queues, Instant::now()).obstacles;
+        assert_eq!(obstacles.len(), 1);
+        obstacles.remove(0)
+    }
+
+    #[test]
+    fn events_behind_incomplete_ones_are_said_to_include_their_backfilled_rows() {
+        let mut queues = Queues::default();
+        let group = hold_unrouted(&mut queues, 1, 10, INCOMPLETE_ROW_CODE);
+        assert_eq!(only_obstacle(&mut queues).reason, "table 1 is held");
+
+        hold_routed(&mut queues, 11, group);
+        let obstacle = only_obstacle(&mut queues);
+        assert_eq!(obstacle.events, 2);
+        assert_eq!(
+            obstacle.reason,
+            "table 1 is held (a backfilled row and its incomplete event count as two events)"
+        );
+    }
+
+    #[test]
+    fn one_held_table_with_complete_events_needs_no_remark() {
+        let mut queues = Queues::default();
+        let group = hold_unrouted(&mut queues, 1, 10, MISSING_COLUMN_CODE);
+        hold_routed(&mut queues, 11, group);
+        assert_eq!(only_obstacle(&mut queues).reason, "table 1 is held");
+    }
+
+    #[test]
+    fn an_obstacle_of_many_tables_counts_them_and_names_an_event_of_its_own_table() {
+        for code in [INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, TABLE_GAP_CODE] {
+            let mut queues = Queues::default();
+            for tenant in 1..=1000 {
+                hold_unrouted(&mut queues, tenant, tenant, code);
+            }
+            // A later event of the same table does not replace the example.
+            hold_unrouted(&mut queues, 1000, 1001, code);
+
+            let obstacle = only_obstacle(&mut queues);
+            assert_eq!((obstacle.events, obstacle.event.as_str()), (1001, "1000"));
+            assert_eq!(
+                obstacle.reason,
+                format!(
+                    "table 1000 is held (counted together with 999 other tables whose events wait as `{code}`)"
+                )
+            );
+        }
+    }
+
+    #[test]
+    fn the_keys_of_unmatched_events_are_not_counted_as_tables() {
+        let mut queues = Queues::default();
+        hold_unrouted(&mut queues, 1, 10, UNMATCHED_CODE);
+        hold_unrouted(&mut queues, 2, 11, UNMATCHED_CODE);
+        assert_eq!(only_obstacle(&mut queues).reason, "table 2 is held");
     }
 
     #[test]
