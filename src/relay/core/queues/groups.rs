@@ -24,7 +24,7 @@ use crate::primitives::failure::{BEHIND_EARLIER_EVENT, Failure, FailureScope};
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::grouping_code;
-use crate::routing::{Destination, SinkIndex};
+use crate::routing::{Destination, SinkIndex, TABLE_GAP_CODE};
 
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
@@ -197,7 +197,8 @@ impl FailureGroup {
     ///
     /// The cause names one event as an example, and keeps it so that the status is stable. The
     /// example is replaced only if it has probably been delivered: no key is waiting, or the
-    /// group has recovered and another invalid event now fails.
+    /// group has recovered and another invalid event now fails. It also follows an error that names
+    /// another table.
     fn update_cause(&mut self, Cause { event_id, failure, since, .. }: Cause) {
         let has_recovered = self.has_recovered();
         let known = &mut self.cause;
@@ -211,6 +212,9 @@ impl FailureGroup {
             known.event_id = event_id;
             known.failure = failure;
         } else if !is_other_invalid_event {
+            if holds_whole_table(&failure) && failure.to_string() != known.failure.to_string() {
+                known.event_id = event_id;
+            }
             known.failure = failure;
         }
     }
@@ -368,6 +372,11 @@ impl FailureGroups {
         self.by_cause.retain(|_, id| self.all.contains_key(id));
         self.rejections.retain(|_, streak| self.all.contains_key(&streak.group));
     }
+}
+
+/// Whether `failure` names one table, and makes its events wait under the table-wide key.
+pub(super) fn holds_whole_table(failure: &Failure) -> bool {
+    failure.held_column().is_some() || failure.error_code() == Some(TABLE_GAP_CODE)
 }
 
 /// The failure that is shown for an event which was not rejected itself, because it was parked

@@ -7,11 +7,13 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::groups::FailureGroup;
+use super::groups::{FailureGroup, holds_whole_table};
 use super::retries::{KeyRetry, RetryKind};
 use super::{Cause, GroupId, HeldEvent, Queues};
+use crate::outbox::INCOMPLETE_ROW_CODE;
 use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::unit::counted;
 use crate::relay::parked::{ParkedState, grouping_code, may_skip, outlasts_outage};
 use crate::relay::status::state::{
     BlockedDestination, Clause, ObstacleStatus, ParkedStatus, ReportedFailure, join_fixes,
@@ -36,6 +38,9 @@ struct GroupCounts {
     released_events: u64,
     keys_with_stored_events: u64,
     deferred_keys: usize,
+    /// The keys whose events have no route.
+    unrouted_keys: u64,
+    has_routed_keys: bool,
     is_halted: bool,
 }
 
@@ -131,6 +136,11 @@ impl Queues {
             if key.stored_count > 0 {
                 counts.stored_events += u64::from(key.stored_count);
                 counts.keys_with_stored_events += 1;
+            }
+            if id.sink.is_some() {
+                counts.has_routed_keys = true;
+            } else {
+                counts.unrouted_keys += 1;
             }
             if self.deferred.contains(id) {
                 counts.deferred_keys += 1;
@@ -349,7 +359,7 @@ fn describe_group(
         sink: sink.map_or_default(sink_name),
         destination,
         code: grouping_code(&failure),
-        reason: failure.to_string(),
+        reason: describe_reason(&failure, counts),
         fix,
         since,
         event,
@@ -362,6 +372,29 @@ fn describe_group(
         outlasts_outage: outlasts_outage(&failure),
         held_column: failure.held_column().map(str::to_owned),
     }
+}
+
+/// Returns a group's error, with remarks on what its count includes beyond the table that the error
+/// names.
+fn describe_reason(failure: &Failure, counts: &GroupCounts) -> String {
+    let code = grouping_code(failure);
+    let mut remarks = Vec::new();
+    // Each held table has exactly one key without a route, its table-wide key.
+    if holds_whole_table(failure) && counts.unrouted_keys > 1 {
+        let others = counted(counts.unrouted_keys - 1, "other table");
+        remarks.push(format!("counted together with {others} whose events wait as `{code}`"));
+    }
+    // A backfill reads a completed row as a new event, which waits behind the incomplete one. The
+    // two cannot be matched, because the IDs of stored events are not in memory, and an incomplete
+    // event may have none.
+    if code == INCOMPLETE_ROW_CODE && counts.has_routed_keys {
+        remarks.push("a backfilled row and its incomplete event count as two events".to_owned());
+    }
+
+    if remarks.is_empty() {
+        return failure.to_string();
+    }
+    format!("{failure} ({})", remarks.join("; "))
 }
 
 /// The fix to show for a failure. Without a known fix, this returns `None` if [`may_skip`] allows
@@ -393,7 +426,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::outbox::{INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
+    use crate::outbox::MISSING_COLUMN_CODE;
     use crate::primitives::timestamp::Timestamp;
     use crate::relay::core::queues::QueueId;
     use crate::relay::core::queues::fixture::{ParkedKey, held_event};
@@ -413,10 +446,14 @@ mod tests {
         let now = Instant::now();
         let event = held_event(number, now);
         let queue = QueueId::new(/* sink */ None, Some(tenant), event.place);
+        let mut failure = Failure::fixable(format!("table {tenant} is held")).code(code);
+        if matches!(code, INCOMPLETE_ROW_CODE | MISSING_COLUMN_CODE) {
+            failure = failure.with_held_column(&format!("{tenant}.payload"));
+        }
         let cause = Cause {
             sink: None,
             destination: String::new(),
-            failure: Failure::fixable(format!("table {tenant} is held")).code(code),
+            failure,
             event_id: event.id.clone(),
             since: Timestamp::from_micros(0),
             age: None,
