@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use super::Reporter::{Check, Init, Run, Status};
+use super::Reporter::{Check, Init, Run, Status, Warning};
 use super::deployment::CREATE_OUTBOX;
 use super::{Deployment, Fix};
 use crate::support::{Certificates, Server};
@@ -164,7 +164,7 @@ cases! {
     the_role_may_not_read_the_outbox {
         given: Deployment::initialized(),
         mistake: async |it| it.sql("REVOKE SELECT ON outbox FROM $NAME").await,
-        reported_by: Run("permission denied for table outbox"),
+        reported_by: Warning("permission denied for table outbox"),
         apply: Deployment::run_commands,
     }
 
@@ -189,7 +189,7 @@ cases! {
     the_publication_omits_the_outbox {
         given: Deployment::initialized(),
         mistake: async |it| it.sql("ALTER PUBLICATION $NAME DROP TABLE outbox").await,
-        reported_by: Run("is not in publication"),
+        reported_by: Status("is not in publication"),
         apply: Deployment::run_commands,
     }
 
@@ -204,7 +204,7 @@ cases! {
     a_migration_recreates_the_outbox {
         given: Deployment::initialized(),
         mistake: async |it| it.sql(&format!("DROP TABLE outbox; {CREATE_OUTBOX}")).await,
-        reported_by: Run("`public.outbox`"),
+        reported_by: Status("is not in publication"),
         apply: Deployment::run_commands,
     }
 

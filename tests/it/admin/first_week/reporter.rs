@@ -14,6 +14,8 @@ pub(super) enum Reporter {
     Init(&'static str),
     /// `run` refuses to start.
     Run(&'static str),
+    /// `run` starts, and logs a warning.
+    Warning(&'static str),
     /// The status of the running relay lists a problem.
     Status(&'static str),
     /// `verify --migration` finds differences.
@@ -31,6 +33,11 @@ impl Reporter {
             Self::Run(words) => {
                 let refusal = Refusal::from_run(&deployment.settings, &[]).await;
                 Fix::new(&refusal.assert_error(/* exit code */ 1, &[words]).fix)
+            }
+            Self::Warning(words) => {
+                let line = deployment.running_relay().wait_for_log(&["WARN", words]).await;
+                let warning: Value = serde_json::from_str(&line).unwrap();
+                Fix::new(warning["fix"].as_str().unwrap())
             }
             Self::Status(words) => {
                 let is_reported = |status: &Value| status["problems"].to_string().contains(words);

@@ -2,10 +2,7 @@
 //! taken its name. The scenarios cover WAL mode, and a configuration whose pattern matches both
 //! tables. They also test which rows of the old table count as processed.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use super::fixture::{
     Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_equal,
@@ -206,6 +203,8 @@ async fn a_standby_outlasts_the_replacement_without_paging(fixture: Fixture) -> 
     let mut active = fixture.start_relay().await;
     // The timeout is also the interval at which a standby repeats the checks of its start.
     let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "10s");
+    // Without its delay, a needless `PgoutboxTableGap` would fire at once.
+    let settings = settings.with("alerts.rules", json!([{"manual_table_gaps": {"for": "0s"}}]));
     let mut standby = Relay::start(&settings.with_free_http_port());
     standby.wait_state("standby").await;
 
@@ -215,10 +214,16 @@ async fn a_standby_outlasts_the_replacement_without_paging(fixture: Fixture) -> 
         |status: &Value| status["alerts"].to_string().contains("PgoutboxPublicationGap");
     active.wait_status("the page", has_paged).await;
     let sees_gap = |status: &Value| status["monitor"]["gaps"].to_string().contains("not cover");
-    standby.wait_status("the new table's gap", sees_gap).await;
+    let status = standby.wait_status("the new table's gap", sees_gap).await;
+    assert!(!status.to_string().contains("--existing"), "{status}");
 
-    // This outlasts both that interval and the delay of `PgoutboxTableGap`.
-    sleep(Duration::from_secs(20)).await;
+    // The standby opens a new connection each time it has passed those checks.
+    let now = fixture.sql.value("SELECT now()").await.unwrap();
+    let has_repeated_checks = format!(
+        "SELECT bool_or(backend_start > '{now}') FROM pg_stat_activity
+         WHERE application_name = 'pgoutbox:orders standby'"
+    );
+    fixture.wait_for_sql(&has_repeated_checks).await;
     let status = standby.wait_status("the standby", |status| status["state"] == "standby").await;
     assert!(!status["alerts"].to_string().contains("Gap"), "{status}");
 

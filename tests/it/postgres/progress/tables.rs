@@ -9,7 +9,7 @@ use super::fixture::{
     Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_equal,
     expect_first_deliveries, insert_event_sql,
 };
-use crate::support::{Relay, code_spans};
+use crate::support::{Refusal, Relay, code_spans};
 
 /// Drops the event type's column. That stops the relay from reading the table, provided that
 /// `name_event_type_column` has put the column's name into the configuration.
@@ -22,6 +22,8 @@ const RESTORE_USED_COLUMN: &str = "ALTER TABLE outbox ADD type text DEFAULT 'hap
 // - `trust_new_tables` counts the existing rows of a new table as processed.
 scenarios!(
     a_publication_gap_is_backfilled unless "never_pin",
+    a_relay_restarts_while_its_only_table_is_unpublished,
+    an_unpublished_table_prevents_a_start_before_init,
     no_row_overtakes_a_brief_gap unless "skip_gate",
     a_tenant_is_sent_from_its_first_row unless "trust_new_tables",
     a_table_added_during_a_rollout_is_sent_from_the_time_of_init,
@@ -56,6 +58,52 @@ async fn a_publication_gap_is_backfilled(fixture: Fixture) -> ScenarioResult {
     let relay = fixture.start_relay().await;
     expect_first_deliveries(&relay, &[1, 2, 3]).await?;
     fixture.clean_until_empty("outbox").await;
+    Ok(())
+}
+
+/// The slot misses event 2, which is written while no relay runs, and event 3, which is written
+/// after the restart.
+async fn a_relay_restarts_while_its_only_table_is_unpublished(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    // This makes the relay send a status update every 4 s.
+    fixture.set_source_option("wal_sender_timeout", "16s");
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.insert_event(1).await;
+    fixture.wait_processed().await;
+    assert!(relay.terminate().await.success());
+
+    fixture.run_sql(UNPUBLISH_OUTBOX).await;
+    fixture.insert_event(2).await;
+    let within_gap = fixture.database.wal_end().await;
+    let mut relay = Relay::start(&fixture.settings);
+    let has_paged =
+        |status: &Value| status["alerts"].to_string().contains("PgoutboxPublicationGap");
+    let status = relay.wait_status("the page", has_paged).await;
+    fixture.insert_event(3).await;
+
+    fixture.wait_for_sql("SELECT bool_or(state <> 'startup') FROM pg_stat_replication").await;
+    let assert_gap_is_unconfirmed =
+        async |_| assert!(fixture.database.confirmed().await.unwrap() < within_gap);
+    let status_updates = 2;
+    fixture.database.check_during_status_updates(status_updates, assert_gap_is_unconfirmed).await;
+
+    fixture.run_sql(&code_spans(status["publication_gap"]["fix"].as_str().unwrap())[0]).await;
+    fixture.insert_event(4).await;
+    expect_first_deliveries(&relay, &[2, 3, 4]).await?;
+    fixture.database.wait_confirmed(within_gap).await;
+    Ok(())
+}
+
+/// Without stored state, nothing would record the gap.
+async fn an_unpublished_table_prevents_a_start_before_init(fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql(UNPUBLISH_OUTBOX).await;
+    fixture.run_sql("SELECT pg_create_logical_replication_slot('$name', 'pgoutput')").await;
+    let exit_code = 1;
+    Refusal::from_run(&fixture.settings, &[])
+        .await
+        .assert_error(exit_code, &["is not in publication"]);
     Ok(())
 }
 

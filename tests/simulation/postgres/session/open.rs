@@ -49,13 +49,8 @@ impl<'a, 'h> Session<'a, 'h> {
         let is_readable = settings
             .includes_table(TableId::Orders, tables[TableId::Orders as usize])
             && tables.iter().all(|table| !table.lacks_column);
-        // A stream tolerates unpublished tables, provided that it has another one to serve.
-        let is_served = |id: TableId| {
-            let table = tables[id as usize];
-            table.published_by.is_some() && settings.includes_table(id, table)
-        };
-        let has_work = settings.polls || TableId::ALL.into_iter().any(is_served);
-        let passes_preflight = settings.is_covered(tables) || (is_readable && has_work);
+        // An unpublished table does not prevent the start.
+        let passes_preflight = settings.is_covered(tables) || is_readable;
         if !passes_preflight || tables[TableId::Orders as usize].lacks_grant {
             return None;
         }
