@@ -325,12 +325,7 @@ impl Postgres {
     ) -> Result<Preflight, Failure> {
         let mut yielding = Yielding::default();
         loop {
-            let purpose = if self.standby.has_waited {
-                PreflightPurpose::Standby
-            } else {
-                PreflightPurpose::Start
-            };
-            let report = require_preflight(context.config, &self.settings, purpose).await?;
+            let report = require_preflight(context.config, &self.settings).await?;
             self.follow_instances_if_stored(&report);
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
             // With `RunFromTables`, the next session polls or creates a slot, so it does not
@@ -346,7 +341,6 @@ impl Postgres {
             // instance. That wait starts again after anyone has held them.
             if is_in_use {
                 yielding = Yielding::default();
-                self.standby.has_waited = true;
             }
 
             let awaits_reshard = report.is_pending(&context.config.source);
@@ -438,9 +432,7 @@ impl Postgres {
         if may_be_lost_slot
             && config.source.recovers_lost_slot
             && self.cursor_name().is_some()
-            && require_preflight(config, &self.settings, PreflightPurpose::Start)
-                .await
-                .is_ok_and(recovers)
+            && require_preflight(config, &self.settings).await.is_ok_and(recovers)
         {
             return Failure::transient("the slot is being recovered").cause(failure);
         }
@@ -550,8 +542,7 @@ impl Postgres {
         }
 
         // The preflight checks may find the cause, such as a dropped publication.
-        if let Err(found) = require_preflight(config, &self.settings, PreflightPurpose::Start).await
-        {
+        if let Err(found) = require_preflight(config, &self.settings).await {
             return found;
         }
 
@@ -591,9 +582,10 @@ async fn open_preview(
 async fn require_preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
-    purpose: PreflightPurpose,
 ) -> Result<Preflight, Failure> {
-    let (report, _session) = preflight(config, settings, purpose).await?;
+    // With the purpose `Start`, a missing column is a warning and not an error, because the slot
+    // may still hold older rows that have it.
+    let (report, _session) = preflight(config, settings, PreflightPurpose::Start).await?;
     match report.first_error() {
         Some(failure) => Err(failure),
         None => Ok(report),

@@ -30,14 +30,21 @@ pub async fn diagnose(config: &Config) -> Vec<Failure> {
     database.into_iter().chain(sinks).collect()
 }
 
-/// Returns the first of these problems: a failed preflight check, no active relay, or a gap that
-/// has a fix. Returns `None` if there is none, or if the database cannot be checked.
+/// Returns the first of these problems: a failed preflight check, an omission of the publication,
+/// no active relay, or a gap that has a fix. Returns `None` if there is none, or if the database
+/// cannot be checked.
 async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failure> {
     let source = &config.source;
     let settings = Settings::from_config(config).ok()?;
     let (report, session) = preflight(config, &settings, PreflightPurpose::Start).await.ok()?;
     if let Some(failure) = report.first_error() {
         return Some(failure);
+    }
+    // An unpublished table passes the checks of a start, but its rows are not processed.
+    if let Some(coverage) = &report.coverage
+        && let Some(omission) = coverage.omissions.first()
+    {
+        return Some(omission.clone());
     }
 
     let shard = source.sharding.own_shard;

@@ -73,8 +73,6 @@ struct HolderObservation {
 /// another client.
 #[derive(Debug, Default)]
 pub struct Standby {
-    /// Whether this instance has found the slot or the lease in use since its last session.
-    pub has_waited: bool,
     /// This outlasts a single wait, which can be shorter than a lease.
     pub lease: lease::LeaseWatch,
     /// The PID of this relay's own walsender, if the relay's last failed session ended because the

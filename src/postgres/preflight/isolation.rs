@@ -1,12 +1,12 @@
 //! Tells a fault of one table from a mistake in the configuration or the setup.
 //!
-//! A fault is *isolated* if another table shows that the configuration can work. It then concerns
-//! one tenant, and must not keep the relay from serving the others.
+//! A fault is *isolated* if another table or the stored state shows that the configuration can
+//! work. A running relay survives such a fault, so it must not prevent a start either.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use super::table::subject;
-use super::{Preflight, PreflightPurpose, is_missing_grant};
+use super::{Preflight, is_missing_grant};
 use crate::outbox::{Role, RoleSource, Shape};
 use crate::postgres::store::RelayView;
 use crate::postgres::table::{Catalog, Table};
@@ -49,14 +49,12 @@ pub(super) fn check_configured_columns(
 }
 
 /// Turns the errors about a table's publication or grants into warnings, if a running relay would
-/// have survived them and has another table to serve. The session then treats the table as if the
-/// fault had begun while it ran: it pins the table, and confirms nothing until it is published.
+/// have survived them. The session then treats the table as if the fault had begun while it ran: it
+/// pins the table, and confirms nothing until it is published.
 ///
-/// A standby needs no other table, because it has already started.
-///
-/// The stored state must already list the table's name or pattern. For a table that is new to the
-/// configuration, the fault is a mistake in the setup.
-pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight, purpose: PreflightPurpose) {
+/// That needs stored state which already lists the table's name or pattern. For a table that is new
+/// to the configuration, the fault is a mistake in the setup.
+pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight) {
     let Preflight { findings, coverage: Some(coverage), view: Some(view), .. } = preflight else {
         return;
     };
@@ -78,13 +76,6 @@ pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight, purpose: Prefl
         }
     }
     let table_of = |finding: &Finding| tables_by_subject.get(&finding.subject).copied();
-
-    let errors = findings.iter().filter(|finding| is_error(finding));
-    let faulty_oids: HashSet<u32> = errors.filter_map(table_of).map(|table| table.oid).collect();
-    let is_every_table_faulty = catalog.tables.keys().all(|oid| faulty_oids.contains(oid));
-    if is_every_table_faulty && purpose == PreflightPurpose::Start {
-        return;
-    }
 
     let omissions: Vec<Finding> =
         coverage.omissions.iter().map(Finding::from_failure_with_leading_subject).collect();

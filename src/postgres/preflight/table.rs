@@ -27,11 +27,8 @@ pub enum PreflightPurpose {
     Validate,
     /// A relay is starting. A missing column is only a warning, because older rows in the WAL may
     /// still have it. The first row without it cannot be delivered. A fault that a running relay
-    /// survives, such as one unpublished table among several, is a warning too.
+    /// survives, such as an unpublished table, is a warning too.
     Start,
-    /// A standby repeats the checks. It is already running, so unlike `Start`, this tolerates an
-    /// unpublished table even if there is no other.
-    Standby,
 }
 
 /// Checks every table and then the publication, and records the results in `preflight`. The

@@ -1,5 +1,5 @@
 //! Lets `run --init` restart a relay whose role may not set up one of its tables, such as a new
-//! tenant's. The relay then serves the other tables, as it does after a plain `run`.
+//! tenant's. The relay then starts, as it does with a plain `run`.
 
 use super::Init;
 use crate::postgres::client::{HasSqlState as _, SqlState};
