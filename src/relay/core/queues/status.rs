@@ -10,10 +10,8 @@ use tokio::time::Instant;
 use super::groups::{FailureGroup, holds_whole_table};
 use super::retries::{KeyRetry, RetryKind};
 use super::{Cause, GroupId, HeldEvent, Queues};
-use crate::outbox::INCOMPLETE_ROW_CODE;
 use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::unit::counted;
 use crate::relay::parked::{ParkedState, grouping_code, may_skip, outlasts_outage};
 use crate::relay::status::state::{
     BlockedDestination, Clause, ObstacleStatus, ParkedStatus, ReportedFailure, join_fixes,
@@ -40,7 +38,6 @@ struct GroupCounts {
     deferred_keys: usize,
     /// The keys whose events have no route.
     unrouted_keys: u64,
-    has_routed_keys: bool,
     is_halted: bool,
 }
 
@@ -137,9 +134,7 @@ impl Queues {
                 counts.stored_events += u64::from(key.stored_count);
                 counts.keys_with_stored_events += 1;
             }
-            if id.sink.is_some() {
-                counts.has_routed_keys = true;
-            } else {
+            if id.sink.is_none() {
                 counts.unrouted_keys += 1;
             }
             if self.deferred.contains(id) {
@@ -359,7 +354,7 @@ fn describe_group(
         sink: sink.map_or_default(sink_name),
         destination,
         code: grouping_code(&failure),
-        reason: describe_reason(&failure, counts),
+        reason: failure.to_string(),
         fix,
         since,
         event,
@@ -371,30 +366,9 @@ fn describe_group(
         can_skip: may_skip(&failure) && !catching_up && !is_held_up_by_store,
         outlasts_outage: outlasts_outage(&failure),
         held_column: failure.held_column().map(str::to_owned),
+        // A held table's only key without a route is its table-wide key.
+        held_tables: if holds_whole_table(&failure) { counts.unrouted_keys } else { 0 },
     }
-}
-
-/// Returns a group's error, with remarks on what its count includes beyond the table that the error
-/// names.
-fn describe_reason(failure: &Failure, counts: &GroupCounts) -> String {
-    let code = grouping_code(failure);
-    let mut remarks = Vec::new();
-    // Each held table has exactly one key without a route, its table-wide key.
-    if holds_whole_table(failure) && counts.unrouted_keys > 1 {
-        let others = counted(counts.unrouted_keys - 1, "other table");
-        remarks.push(format!("counted together with {others} whose events wait as `{code}`"));
-    }
-    // A backfill reads a completed row as a new event, which waits behind the incomplete one. The
-    // two cannot be matched, because the IDs of stored events are not in memory, and an incomplete
-    // event may have none.
-    if code == INCOMPLETE_ROW_CODE && counts.has_routed_keys {
-        remarks.push("a backfilled row and its incomplete event count as two events".to_owned());
-    }
-
-    if remarks.is_empty() {
-        return failure.to_string();
-    }
-    format!("{failure} ({})", remarks.join("; "))
 }
 
 /// The fix to show for a failure. Without a known fix, this returns `None` if [`may_skip`] allows
@@ -426,7 +400,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::outbox::MISSING_COLUMN_CODE;
+    use crate::outbox::{INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
     use crate::primitives::timestamp::Timestamp;
     use crate::relay::core::queues::QueueId;
     use crate::relay::core::queues::fixture::{ParkedKey, held_event};
@@ -476,26 +450,12 @@ mod tests {
     }
 
     #[test]
-    fn events_behind_incomplete_ones_are_said_to_include_their_backfilled_rows() {
+    fn the_keys_that_wait_behind_a_held_table_are_not_counted_as_tables() {
         let mut queues = Queues::default();
         let group = hold_unrouted(&mut queues, 1, 10, INCOMPLETE_ROW_CODE);
-        assert_eq!(only_obstacle(&mut queues).reason, "table 1 is held");
-
         hold_routed(&mut queues, 11, group);
         let obstacle = only_obstacle(&mut queues);
-        assert_eq!(obstacle.events, 2);
-        assert_eq!(
-            obstacle.reason,
-            "table 1 is held (a backfilled row and its incomplete event count as two events)"
-        );
-    }
-
-    #[test]
-    fn one_held_table_with_complete_events_needs_no_remark() {
-        let mut queues = Queues::default();
-        let group = hold_unrouted(&mut queues, 1, 10, MISSING_COLUMN_CODE);
-        hold_routed(&mut queues, 11, group);
-        assert_eq!(only_obstacle(&mut queues).reason, "table 1 is held");
+        assert_eq!((obstacle.events, obstacle.keys, obstacle.held_tables), (2, 2, 1));
     }
 
     #[test]
@@ -510,12 +470,8 @@ mod tests {
 
             let obstacle = only_obstacle(&mut queues);
             assert_eq!((obstacle.events, obstacle.event.as_str()), (1001, "1000"));
-            assert_eq!(
-                obstacle.reason,
-                format!(
-                    "table 1000 is held (counted together with 999 other tables whose events wait as `{code}`)"
-                )
-            );
+            assert_eq!(obstacle.reason, "table 1000 is held");
+            assert_eq!(obstacle.held_tables, 1000);
         }
     }
 
@@ -524,7 +480,7 @@ mod tests {
         let mut queues = Queues::default();
         hold_unrouted(&mut queues, 1, 10, UNMATCHED_CODE);
         hold_unrouted(&mut queues, 2, 11, UNMATCHED_CODE);
-        assert_eq!(only_obstacle(&mut queues).reason, "table 2 is held");
+        assert_eq!(only_obstacle(&mut queues).held_tables, 0);
     }
 
     #[test]

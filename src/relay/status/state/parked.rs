@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::ReportedFailure;
+use crate::outbox::INCOMPLETE_ROW_CODE;
 use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
@@ -86,6 +87,9 @@ pub struct ObstacleStatus {
     /// The column as `table.column`, if the events wait because of a column hold.
     #[serde(skip)]
     pub held_column: Option<String>,
+    /// The number of tables whose events all wait, as under a column hold. `reason` names only one.
+    #[serde(skip)]
+    pub held_tables: u64,
 }
 
 impl ParkedStatus {
@@ -174,9 +178,11 @@ impl ObstacleStatus {
     /// Describes the waiting events, as in
     /// ``43 events with 2 keys have been parked since 10:41 UTC, including event `7` ``.
     pub fn describe_events(&self, now: Timestamp) -> String {
-        let Self { events, parked, keys, since, halts, .. } = self;
+        let Self { events, parked, keys, since, halts, held_tables, .. } = self;
         let mut text = counted(*events, "event");
-        if keys < events {
+        if *held_tables > 1 {
+            text.push_str(&format!(" of {held_tables} tables"));
+        } else if keys < events {
             text.push_str(&format!(" with {}", counted(*keys, "key")));
         }
         if self.catching_up {
@@ -197,7 +203,15 @@ impl ObstacleStatus {
             event if *events == 1 => format!(" (event `{event}`)"),
             event => format!(", including event `{event}`"),
         };
-        format!("{text} {have} {state} since {}{example}", since.format_to_minute(now))
+        // A backfill reads a completed row as a new event, which waits under its own key. An
+        // incomplete event may have no ID, so the two cannot be matched.
+        let has_complete_events = *keys > (*held_tables).max(1);
+        let remark = if self.code == INCOMPLETE_ROW_CODE && has_complete_events {
+            " (an incomplete event and its backfilled row count as two)"
+        } else {
+            ""
+        };
+        format!("{text} {have} {state} since {}{example}{remark}", since.format_to_minute(now))
     }
 
     /// Returns what an operator should do. That is normally the obstacle's fix, after which the
@@ -277,6 +291,18 @@ mod tests {
         assert_description(&obstacle(1, 1, 1), "1 event has been parked since 00:00 UTC");
         let halts = ObstacleStatus { halts: true, ..obstacle(1, 0, 1) };
         assert_description(&halts, "1 event has been waiting (`refused: halt`) since 00:00 UTC");
+    }
+
+    #[test]
+    fn a_description_of_held_tables_says_what_its_count_includes() {
+        let code = INCOMPLETE_ROW_CODE.to_owned();
+        let tenants = ObstacleStatus { code, held_tables: 2, ..obstacle(9, 9, 2) };
+        assert_description(&tenants, "9 events of 2 tables have been parked since 00:00 UTC");
+        assert_description(
+            &ObstacleStatus { keys: 3, ..tenants },
+            "9 events of 2 tables have been parked since 00:00 UTC (an incomplete event and its \
+             backfilled row count as two)",
+        );
     }
 
     #[test]
