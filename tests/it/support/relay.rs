@@ -15,7 +15,7 @@ use std::{env, fs};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Settings, wait_while_progressing};
+use super::{Settings, wait_until, wait_while_progressing};
 use crate::common::binary::{Binary, status};
 use crate::common::process::Process;
 use crate::common::{http, log};
@@ -283,9 +283,10 @@ impl Relay {
     }
 
     /// Like [`Self::metric`], but returns 0 if no series matches, because a counter has no sample
-    /// until its first increment. A failed request fails the test.
+    /// until its first increment. A request without a response is repeated, because it can time
+    /// out on a busy machine.
     pub(crate) async fn counter(&self, name: &str, labels: &[&str]) -> f64 {
-        let (code, body) = self.get("/metrics").await.expect("the metrics request failed");
+        let (code, body) = wait_until("the metrics", async || self.get("/metrics").await).await;
         assert_eq!(code, 200, "{body}");
         sum_samples(&body, name, labels).unwrap_or(0.0)
     }

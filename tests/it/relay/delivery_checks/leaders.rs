@@ -46,7 +46,8 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &topics).assert_clean();
     // A broker failure must never make the relay reconnect to PostgreSQL.
-    assert_eq!(relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await, 0.0);
+    let reconnects = relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await;
+    assert_eq!(reconnects, 0.0, "the relay has reconnected to PostgreSQL:\n{}", relay.log());
 }
 
 /// Waits until the topics have 200 more records than `records_seen`, and updates `records_seen`.
