@@ -186,22 +186,28 @@ impl Browser {
         self.call("Input.insertText", json!({"text": text})).await;
     }
 
-    /// Waits until the element exists, and moves the focus to it with Tab or Shift+Tab.
+    /// Moves the focus to the element with Tab or Shift+Tab. It waits whenever the element is not
+    /// visible, because the page can remove it between two key presses.
     pub(crate) async fn tab_to(&mut self, selector: &str) {
-        self.wait_for(selector, &[]).await;
         let locate_target = format!(
             "(() => {{
                const target = document.querySelector({});
+               if (!target?.checkVisibility()) return null;
                if (target === document.activeElement) return 'focused';
                const position = document.activeElement.compareDocumentPosition(target);
                return position & Node.DOCUMENT_POSITION_PRECEDING ? 'before' : 'after';
              }})()",
             json!(selector)
         );
+        let description = format!("`{selector}` to move the focus to");
         for _ in 0..MAX_TAB_PRESSES {
-            let modifiers = match self.evaluate(&locate_target).await.as_str() {
-                Some("focused") => return,
-                Some("before") => SHIFT_MODIFIER,
+            let position = wait_until(&description, async || {
+                self.evaluate(&locate_target).await.as_str().map(str::to_owned)
+            })
+            .await;
+            let modifiers = match position.as_str() {
+                "focused" => return,
+                "before" => SHIFT_MODIFIER,
                 _ => 0,
             };
             self.press(json!({"key": "Tab", "windowsVirtualKeyCode": 9, "modifiers": modifiers}))

@@ -4,7 +4,7 @@
 //! `browser.activate` moves the focus to an element with the Tab key, and presses Enter.
 
 use super::{Fixture, REJECT_LARGE_EVENTS};
-use crate::support::{Browser, Relay, Screen, Server};
+use crate::support::{Browser, Relay, Screen, Server, wait_until};
 
 /// This text would add an image to the page if it were taken for HTML.
 const HTML: &str = "<img src=x>";
@@ -21,6 +21,13 @@ const AWAIT_REFRESH: &str = "new Promise((done) => {
     return realFetch(path, options);
   };
 })";
+
+/// Scripts that make all requests of the page fail, and let them succeed again.
+const DISCONNECT: &str = "void ([window.workingFetch, window.fetch] = [
+  window.fetch,
+  () => Promise.reject(new TypeError('Failed to fetch')),
+])";
+const RECONNECT: &str = "void (window.fetch = window.workingFetch)";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incident_is_handled_by_keyboard_on_a_desktop() {
@@ -45,9 +52,10 @@ async fn handle_incident(name_hint: &str, screen: Screen) {
     skip_an_oversized_event(&mut fixture, &mut browser).await;
     pause_and_resume(&mut fixture, &mut browser).await;
 
-    // This aggregate type makes an illegal topic name, which the error quotes.
+    // This aggregate type makes an illegal topic name, which the error quotes. The page may still
+    // show the pause, whose reason has the same text.
     fixture.write_events(HTML, "c", 5..=5).await;
-    browser.wait_for("#sentence", &[HTML]).await;
+    browser.wait_for("#sentence", &[HTML, "is not a legal"]).await;
     check_view(&mut browser, "an illegal topic").await;
 }
 
@@ -85,9 +93,15 @@ async fn skip_an_oversized_event(fixture: &mut Fixture, browser: &mut Browser) {
     browser.show_tab_by_keyboard("overview").await;
     browser.wait_for("#overview", &["Some events are stuck", "exceeds", HTML]).await;
     // The problem's link must lead to the runbook of its alert.
-    let read_runbook =
-        "fetch(document.querySelector('#problem a[target]').href).then((it) => it.text())";
-    assert!(browser.evaluate(read_runbook).await.as_str().unwrap().contains("PgoutboxParked"));
+    let read_runbook = "(() => {
+      const link = document.querySelector('#problem a[target]');
+      return link && fetch(link.href).then((it) => it.text()).catch(() => null);
+    })()";
+    let runbook = wait_until("the runbook", async || {
+        browser.evaluate(read_runbook).await.as_str().map(str::to_owned)
+    })
+    .await;
+    assert!(runbook.contains("PgoutboxParked"), "{runbook}");
 
     browser.show_tab_by_keyboard("sinks").await;
     let sinks = browser.wait_for("#sinks", &["events are stuck"]).await;
@@ -95,18 +109,27 @@ async fn skip_an_oversized_event(fixture: &mut Fixture, browser: &mut Browser) {
 
     browser.show_tab_by_keyboard("parked").await;
     browser.wait_for("#parked-keys", &[HTML, "2 events"]).await;
-    let parked = browser.text("#parked").await.unwrap();
+    let parked = browser.wait_for("#parked", &[HTML, "exceeds"]).await;
     assert_eq!(parked.matches("exceeds").count(), 1, "{parked}");
     browser.activate("#parked-keys [data-key=open]").await;
     browser.wait_for("#parked-keys article", &["exceeds", "Attempts", "Next retry"]).await;
     check_view(browser, "an open key").await;
 
+    // While the relay does not answer, the page hides the keys. Afterwards, the key is still open.
+    browser.evaluate(DISCONNECT).await;
+    browser.wait_for("#parked", &["The parked events are unknown"]).await;
+    assert_eq!(browser.text("#parked-keys").await, None);
+    browser.evaluate(RECONNECT).await;
+    browser.wait_for("#parked-keys article", &["exceeds"]).await;
+
     // Keep the action of "Retry now", as a second page would until it refreshes.
-    browser
-        .evaluate(
-            "void (window.staleRetry = document.querySelector('[data-key=event-retry]').onclick)",
-        )
-        .await;
+    let keep_retry =
+        "Boolean(window.staleRetry = document.querySelector('[data-key=event-retry]')?.onclick)";
+    wait_until("the button that retries", async || {
+        let is_kept = browser.evaluate(keep_retry).await;
+        (is_kept == true).then_some(())
+    })
+    .await;
     browser.activate("[data-key=event-skip]").await;
     browser.wait_for("dialog[open]", &[&fixture.database.event_id(2).await, HTML]).await;
     browser.type_text("too large").await;
