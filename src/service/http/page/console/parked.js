@@ -56,7 +56,8 @@ searchField.oninput = () => {
 export function displayParkedKeys(page) {
   areKeysExpected = page.parked.length > 0;
   isOnStandby = isStandby(page);
-  if (!page.absence && !page.token_fix && (areKeysExpected || page.active === null)) loadIfDue(JSON.stringify(page.parked, ["text"]));
+  if (page.absence) hide();
+  else if (!page.token_fix && (areKeysExpected || page.active === null)) loadIfDue(JSON.stringify(page.parked, ["text"]));
   else clear();
 }
 
@@ -102,10 +103,15 @@ function applySearch() {
 function clear() {
   search = null;
   searchField.value = "";
-  latestLoad += 1;
-  loadedAt = 0;
   keyCursors.length = 0;
   openKey = null;
+  hide();
+}
+
+/** Hides the list until it is read again. The operator's page, open key and search are kept, because a single poll can fail. */
+function hide() {
+  latestLoad += 1;
+  loadedAt = 0;
   display({ keys: [], next: null }, null);
 }
 
