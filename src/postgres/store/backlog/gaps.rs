@@ -161,7 +161,7 @@ impl State {
         role: &str,
     ) -> TableGap {
         let gap = TableGap { table: Some(table.name.to_string()), ..TableGap::default() };
-        let explain = |obstacle: BackfillObstacle| obstacle.explain(source, table, role);
+        let explain = |obstacle: BackfillObstacle| obstacle.explain(source, table, pin, role);
         let read_error =
             pin.error.clone().map(|(error, fix)| ReportedFailure::new(error, Some(fix)));
         let (mut reason, failure) = match self.plan_for(source, catalog, table) {
@@ -236,10 +236,20 @@ impl State {
 
 impl BackfillObstacle {
     /// Returns the message and the fix for this obstacle of `table`.
-    fn explain(&self, source: &PostgresConfig, table: &Table, role: &str) -> ReportedFailure {
+    fn explain(
+        &self,
+        source: &PostgresConfig,
+        table: &Table,
+        pin: &Pin,
+        role: &str,
+    ) -> ReportedFailure {
         let (error, fix) = match self {
             Self::Unpublished => {
                 let fix = match source.mode {
+                    // Without the option, `init` would skip the rows that the gap announces.
+                    SourceMode::Wal if table.is_named && pin.reason == Pin::REASON_NEW_TABLE => {
+                        format!("`{INIT} --existing send --url ADMIN`")
+                    }
                     SourceMode::Wal => format!("`{INIT} --url ADMIN`"),
                     SourceMode::Table => {
                         "if the switch to polling stalls, run the relay with its previous configuration and repair the publication".to_owned()

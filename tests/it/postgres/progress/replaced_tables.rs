@@ -214,8 +214,7 @@ async fn a_standby_outlasts_the_replacement_without_paging(fixture: Fixture) -> 
         |status: &Value| status["alerts"].to_string().contains("PgoutboxPublicationGap");
     active.wait_status("the page", has_paged).await;
     let sees_gap = |status: &Value| status["monitor"]["gaps"].to_string().contains("not cover");
-    let status = standby.wait_status("the new table's gap", sees_gap).await;
-    assert!(!status.to_string().contains("--existing"), "{status}");
+    standby.wait_status("the new table's gap", sees_gap).await;
 
     // The standby opens a new connection each time it has passed those checks.
     let now = fixture.sql.value("SELECT now()").await.unwrap();
