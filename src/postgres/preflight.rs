@@ -233,7 +233,7 @@ impl Preflight {
             slot::check(context, name, self).await?;
         }
         if purpose == PreflightPurpose::Start {
-            isolation::tolerate_isolated_errors(self);
+            isolation::tolerate_isolated_errors(self, &context.config.source.publication);
         }
         self.findings
             .extend(server::check_replication_settings(context, self.slot.as_ref()).await?);

@@ -52,16 +52,16 @@ pub(super) fn check_configured_columns(
 /// have survived them. The session then treats the table as if the fault had begun while it ran: it
 /// pins the table, and confirms nothing until it is published.
 ///
-/// That needs stored state which already lists the table's name or pattern. For a table that is new
-/// to the configuration, the fault is a mistake in the setup.
-pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight) {
+/// That needs stored state which already has the configured `publication`, and the table's name or
+/// pattern. If either is new to the configuration, the fault is a mistake in the setup.
+pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight, publication: &str) {
     let Preflight { findings, coverage: Some(coverage), view: Some(view), .. } = preflight else {
         return;
     };
     let RelayView { stored, catalog, .. } = &*view;
     let Some(stored_state) = stored.current_state() else { return };
     let is_error = |finding: &Finding| finding.severity == Level::Error;
-    if !findings.iter().any(is_error) {
+    if stored_state.registry.publication != publication || !findings.iter().any(is_error) {
         return;
     }
 

@@ -87,7 +87,8 @@ pub struct ObstacleStatus {
     /// The column as `table.column`, if the events wait because of a column hold.
     #[serde(skip)]
     pub held_column: Option<String>,
-    /// The number of tables whose events all wait, as under a column hold. `reason` names only one.
+    /// The number of tables whose events all wait, as under a column hold. `reason` names only
+    /// one.
     #[serde(skip)]
     pub held_tables: u64,
 }

@@ -30,7 +30,7 @@ on_postgres!(
     a_parked_event_survives_the_deletion_of_its_row_during_the_survey,
     a_tenant_that_is_published_without_a_used_column_prevents_the_start,
     a_restart_with_init_serves_the_others_beside_a_tenant_that_it_may_not_publish,
-    an_only_tenant_that_is_unpublished_prevents_the_start,
+    another_publication_without_the_tenants_prevents_the_start,
     an_only_tenant_without_a_payload_prevents_the_start,
 );
 
@@ -519,9 +519,10 @@ async fn a_restart_with_init_serves_the_others_beside_a_tenant_that_it_may_not_p
     assert!(log.contains("adding to publication"), "{log}");
 }
 
-async fn an_only_tenant_that_is_unpublished_prevents_the_start(server: Server) {
-    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
-    tenants.run(&tenants.publish_sql("a").replace("ADD", "DROP")).await;
+async fn another_publication_without_the_tenants_prevents_the_start(server: Server) {
+    let mut tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    tenants.run("CREATE PUBLICATION other").await;
+    tenants.settings = tenants.settings.with("source.postgres.publication", "other");
     assert_start_fails(&tenants, "is not in publication").await;
 }
 
