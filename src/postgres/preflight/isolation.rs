@@ -52,8 +52,8 @@ pub(super) fn check_configured_columns(
 /// have survived them. The session then treats the table as if the fault had begun while it ran: it
 /// pins the table, and confirms nothing until it is published.
 ///
-/// That needs stored state which already has the configured `publication`, and the table's name or
-/// pattern. If either is new to the configuration, the fault is a mistake in the setup.
+/// The stored state must show that the relay streams the configured `publication`, and list the
+/// table's name or pattern. Otherwise the fault is a mistake in the setup.
 pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight, publication: &str) {
     let Preflight { findings, coverage: Some(coverage), view: Some(view), .. } = preflight else {
         return;
@@ -61,7 +61,10 @@ pub(super) fn tolerate_isolated_errors(preflight: &mut Preflight, publication: &
     let RelayView { stored, catalog, .. } = &*view;
     let Some(stored_state) = stored.current_state() else { return };
     let is_error = |finding: &Finding| finding.severity == Level::Error;
-    if stored_state.registry.publication != publication || !findings.iter().any(is_error) {
+    // A polling relay stores its configuration's publication too, although it has never read it.
+    let streams_publication =
+        stored.may_own_slot() && stored_state.registry.publication == publication;
+    if !streams_publication || !findings.iter().any(is_error) {
         return;
     }
 

@@ -31,6 +31,7 @@ on_postgres!(
     a_tenant_that_is_published_without_a_used_column_prevents_the_start,
     a_restart_with_init_serves_the_others_beside_a_tenant_that_it_may_not_publish,
     another_publication_without_the_tenants_prevents_the_start,
+    a_switch_from_polling_to_a_publication_without_the_tenants_is_refused,
     an_only_tenant_without_a_payload_prevents_the_start,
 );
 
@@ -523,6 +524,13 @@ async fn another_publication_without_the_tenants_prevents_the_start(server: Serv
     let mut tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
     tenants.run("CREATE PUBLICATION other").await;
     tenants.settings = tenants.settings.with("source.postgres.publication", "other");
+    assert_start_fails(&tenants, "is not in publication").await;
+}
+
+async fn a_switch_from_polling_to_a_publication_without_the_tenants_is_refused(server: Server) {
+    let mut tenants = Tenants::new(server, "table", json!([{"topic": "events"}])).await;
+    tenants.run(&format!("CREATE PUBLICATION {}", tenants.database.name())).await;
+    tenants.settings = tenants.settings.with("source.postgres.mode", "wal");
     assert_start_fails(&tenants, "is not in publication").await;
 }
 
