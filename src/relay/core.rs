@@ -672,7 +672,7 @@ impl<'a> Core<'a> {
         // Also wait for the held events that are retried once newer schemas have been loaded.
         let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         // Without an answer, the operator could not tell whether a skip has taken effect.
-        let owes_answer = self.is_connected() && self.parker.has_request();
+        let owes_answer = self.is_connected() && self.parker.has_changing_request();
         !is_reading
             && !owes_answer
             && !awaits_schemas

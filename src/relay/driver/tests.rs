@@ -20,6 +20,7 @@ use crate::primitives::metrics::Metrics;
 use crate::relay::backend::{Storage, Stream};
 use crate::relay::control::{ParkedRequest, RequestReceiver, RequestSender};
 use crate::relay::core::{Dispatch, Pipeline, TICK_INTERVAL};
+use crate::relay::parked::ParkedFilter;
 use crate::relay::pause::{PauseChannel, Pauses};
 use crate::relay::source::{Health, Source};
 use crate::relay::status::liveness::Liveness;
@@ -262,7 +263,8 @@ async fn a_reopening_answers_the_request_that_it_has_accepted() {
     let peer = Peer::new(Scenario { needs_reopen: true, ..Scenario::default() });
     let (sender, requests) = RequestSender::new();
 
-    let request = sender.send_request(ParkedRequest::Refresh);
+    let everything = ParkedFilter { all: true, ..ParkedFilter::default() };
+    let request = sender.send_request(ParkedRequest::Retry(everything));
     let session = Box::pin(peer.run_session_with(requests, Some(slow_store)));
     let (answer, (outcome, _)) = tokio::join!(request, session);
     answer.unwrap();

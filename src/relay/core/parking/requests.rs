@@ -56,6 +56,11 @@ impl Parker {
         self.request.is_some()
     }
 
+    /// Whether a retry or a skip is in progress.
+    pub(in crate::relay::core) fn has_changing_request(&self) -> bool {
+        self.request.as_ref().is_some_and(|it| it.request != ParkedRequest::Refresh)
+    }
+
     pub(super) fn has_skip_request(&self) -> bool {
         self.request.as_ref().is_some_and(|it| matches!(it.request, ParkedRequest::Skip { .. }))
     }
