@@ -470,7 +470,7 @@ mod tests {
 
             let obstacle = only_obstacle(&mut queues);
             assert_eq!((obstacle.events, obstacle.event.as_str()), (1001, "1000"));
-            assert_eq!(obstacle.reason, "table 1000 is held");
+            assert_eq!(obstacle.reason, format!("table 1000 is held ({code})"));
             assert_eq!(obstacle.held_tables, 1000);
         }
     }
