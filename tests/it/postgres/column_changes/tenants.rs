@@ -387,6 +387,7 @@ async fn the_printed_skip_spares_an_event_that_lacks_only_another_column(server:
     tenants.run("ALTER TABLE tenant_b ADD region text").await;
     wait_for_event(&relay, "b1").await;
     wait_for_event(&relay, "b2").await;
+    assert_eq!(first_deliveries(&relay, 'b'), ["b1", "b2"]);
 }
 
 /// The event lacks only a header's column, so its skip applies to its row.
