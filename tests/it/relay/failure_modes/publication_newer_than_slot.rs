@@ -3,6 +3,8 @@
 //! PostgreSQL cannot decode the events that were written while the publication did not exist. The
 //! relay must halt without confirming them, until an operator runs one of two alternative fixes.
 //! The first backfills the events, and the second skips them.
+//!
+//! A switch to a new publication can lead there too, so a reload refuses it.
 
 use serde_json::Value;
 
@@ -14,7 +16,9 @@ use crate::support::{
 on_postgres!(
     the_first_fix_backfills_the_undecodable_events,
     the_second_fix_skips_the_undecodable_events,
-    a_recreated_publication_halts_after_the_earlier_events
+    a_recreated_publication_halts_after_the_earlier_events,
+    a_reload_to_another_publication_is_refused_with_a_way_to_switch,
+    a_restart_with_a_newer_publication_can_be_undone
 );
 on_each_postgres!(
     the_relay_halts_and_confirms_nothing,
@@ -132,6 +136,59 @@ async fn a_publication_dropped_while_the_relay_runs_halts_until_it_is_recovered(
     Relay::run_command_line(&fixture.settings, &fixture.fix_commands(&relay).await[0]);
     relay.wait_state("streaming").await;
     fixture.assert_delivered(&[1, 2]);
+}
+
+async fn a_reload_to_another_publication_is_refused_with_a_way_to_switch(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let admin_url = fixture.database.admin_url();
+    Relay::init(&fixture.settings, &admin_url);
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let switched = fixture.settings.clone().with("source.postgres.publication", "newer");
+    relay.rewrite_config(&switched);
+    let assert_reload_is_refused = || {
+        let output = Relay::command(&switched, "reload", &[]);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        for part in ["cannot change `source.postgres.publication`", "`pgoutbox wait"] {
+            assert!(text.contains(part), "`{part}` is missing from: {text}");
+        }
+    };
+
+    // The relay carries on, whether or not the new publication exists.
+    assert_reload_is_refused();
+    fixture.database.insert("order", "a", 1).await;
+    Relay::init(&switched, &admin_url);
+    assert_reload_is_refused();
+    fixture.assert_delivered(&[1]);
+
+    // These are the steps of the fix that follow `init`.
+    Relay::run_command_line(&fixture.settings, "pgoutbox wait");
+    assert!(relay.terminate().await.success());
+    let _relay = Relay::streaming(&switched).await;
+    fixture.database.insert("order", "a", 2).await;
+    fixture.assert_delivered(&[1, 2]);
+    fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
+}
+
+async fn a_restart_with_a_newer_publication_can_be_undone(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let admin_url = fixture.database.admin_url();
+    Relay::init(&fixture.settings, &admin_url);
+    fixture.database.insert("order", "a", 1).await;
+    let switched = fixture.settings.clone().with("source.postgres.publication", "newer");
+    Relay::init(&switched, &admin_url);
+
+    let mut relay = Relay::start(&switched);
+    relay.wait_state("halted").await;
+    let status = relay.status().await.unwrap();
+    let fix = status["fix"].as_str().unwrap();
+    assert!(fix.contains("restart the relay with the previous one"), "{status}");
+    relay.terminate().await;
+
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.database.insert("order", "a", 2).await;
+    fixture.assert_delivered(&[1, 2]);
+    fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
 }
 
 /// Returns the time of each `halted` line in the relay's log, in seconds since midnight. Each

@@ -82,7 +82,7 @@ async fn counters_survive_a_reload(server: Server) {
     assert_eq!(relay.metric("pgoutbox_events_received_total", &[]).await, Some(2.0));
 }
 
-/// The configurations have an unknown key, a changed relay name, an unreachable broker, a missing
+/// The configurations have an unknown key, a changed relay name, an unreachable broker, a changed
 /// publication and an HTTP address that is in use. The relay logs each cause, and keeps its
 /// configuration and its replication connection.
 async fn a_wrong_configuration_changes_nothing_and_says_why(server: Server) {
