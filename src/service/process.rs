@@ -32,8 +32,11 @@ use super::signals::{ControlReceiver, ControlRequest};
 use super::status::{FailingReceivers, ProblemTracker, ReloadCause, Reloads, Status};
 use super::{instance_entry, standby_schemas};
 use crate::admin::validate;
-use crate::config::{Config, ConfigFile, FLEET_FILE, Secret, WatchedFile, require_free_stream};
+use crate::config::{
+    Config, ConfigFile, FLEET_FILE, Secret, SourceMode, WatchedFile, require_free_stream,
+};
 use crate::net::otlp::SpanExport;
+use crate::primitives::advice::{INIT, WAIT};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
@@ -449,6 +452,7 @@ async fn prepare_relay(
     if running.member.is_some() && moves_endpoint {
         return Err(endpoint_change_failure());
     }
+    require_same_publication(running, &config)?;
     require_free_stream(running, &config)?;
 
     let certificate = load_certificate(&config)?;
@@ -467,6 +471,32 @@ async fn prepare_relay(
     // otherwise delay the switch.
     next.connect_early().await?;
     Ok(PreparedRelay { relay: next, listener, certificate, file_digest })
+}
+
+/// Fails if `next` would stream the running relay's slot through another publication.
+///
+/// PostgreSQL decodes each change with the catalog of its time, so a publication that is newer than
+/// the slot's position halts the relay. The catalog does not say at which position one was created.
+fn require_same_publication(running: &Config, next: &Config) -> Result<(), Failure> {
+    let (Some(running), Some(next)) = (running.source.postgres(), next.source.postgres()) else {
+        return Ok(());
+    };
+    let keeps_streaming = running.mode == SourceMode::Wal && next.mode == SourceMode::Wal;
+    let keeps_slot = running.slot.is_some() && running.slot == next.slot;
+    let (old, new) = (&running.publication, &next.publication);
+    if !keeps_streaming || !keeps_slot || old == new {
+        return Ok(());
+    }
+
+    let message = format!(
+        "a reload cannot change `source.postgres.publication` from `{old}` to `{new}`, because the \
+         slot may hold changes from before that publication was created"
+    );
+    Err(Failure::fixable(message).fix(format!(
+        "set it back to `{old}`; or, to switch, run `{INIT} --url ADMIN` with `{new}` in the file, \
+         then `{WAIT}` with `{old}` in it, and then restart the relay with `{new}`; to undo an \
+         earlier switch, only restart it"
+    )))
 }
 
 /// Whether two addresses conflict, so that one can be bound only after the other is released.

@@ -308,5 +308,9 @@ pub fn publication_newer_than_slot(
          ({position}), so the server cannot decode from there; nothing was confirmed, and \
          {unprocessed}"
     ))
-    .fix(format!("{}; `{RECOVER} --skip` skips all existing rows", unprocessed.fix()))
+    .fix(format!(
+        "if you have configured another publication, restart the relay with the previous one, and \
+         let it catch up before you switch; otherwise {}; `{RECOVER} --skip` skips all existing rows",
+        unprocessed.fix()
+    ))
 }
