@@ -16,7 +16,7 @@
 //! | `login` | Tests the replication login, for `check` and before a reload |
 //! | `finish_slot` | Checks that the slot's remaining events can be delivered before a switch to polling |
 //! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
-//! | `isolation` | Tells the fault of a table, with which a relay in WAL mode can start, from a mistake in the setup |
+//! | `isolation` | Decides whether a problem with one table prevents a start in WAL mode, or is only a warning |
 //! | `large_object` | Refuses payload columns that only refer to large objects |
 //! | `due_time` | Finds, for `init` and `check`, ignored columns that say when a row is due |
 //! | `partition_key` | Warns, for `init` and `check`, of a table that is partitioned by its status |
