@@ -33,11 +33,16 @@ pub(crate) fn run_selected(report: &mut Report) {
         return;
     }
     for (kind, route) in SINGLE_ROUTES {
-        let [nanos] = measure([route.to_owned()], &"x".repeat(PAYLOAD_BYTES));
-        report.record_absolute(&format!("routes/{kind}"), 1e9 / nanos, "events/s");
+        let name = format!("routes/{kind}");
+        if report.selects(&name) {
+            let [nanos] = measure([route.to_owned()], &"x".repeat(PAYLOAD_BYTES));
+            report.record_absolute(&name, 1e9 / nanos, "events/s");
+        }
     }
 
-    report_omit(report);
+    if report.selects_any_in("routes/omit") {
+        report_omit(report);
+    }
 
     let literal = |number: usize| format!("{{match: {{event_type: Type{number}}}, topic: events}}");
     // This matches the same events as `literal`. The redundant `0*` keeps the pattern from being a
@@ -67,6 +72,9 @@ fn report_omit(report: &mut Report) {
 /// `route` returns the YAML that matches the event type with a given number. The last route of each
 /// list takes the remaining events.
 fn report_many_routes(report: &mut Report, kind: &str, route: &dyn Fn(usize) -> String) {
+    if !report.selects_any_in(&format!("routes/{kind}/")) {
+        return;
+    }
     let routes = |count: usize| {
         let mut routes: Vec<String> = (1..count).map(route).collect();
         routes.push("{topic: events}".to_owned());

@@ -58,9 +58,7 @@ pub(crate) fn unique_name() -> String {
     format!("run_{}", &Uuid::new_v4().simple().to_string()[..8])
 }
 
-/// Waits until `slot` is inactive, and drops it if it exists. The slot can be missing after a
-/// backfill, because the relay creates it only after sending the existing rows, and a benchmark may
-/// stop the relay before that.
+/// Waits until `slot` is inactive, and drops it if it exists.
 pub(crate) async fn drop_slot(bench: &Bench, slot: &str) {
     let sql = bench.database.sql();
     let from_clause = format!("FROM pg_replication_slots WHERE slot_name = '{slot}'");
