@@ -21,7 +21,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::ownership::Ownership;
 use crate::relay::status::state::{
     BlockedDestination, Clause, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
-    SinkStatus,
+    ReportedFailure, SinkStatus,
 };
 use crate::report::lag::{LagReport, UnreadStatus};
 use crate::service::status::{ProblemTracker, StatusSnapshot};
@@ -681,6 +681,55 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     // While the monitor fails, the number of gaps is unknown.
     slot.lag.failure = Some("timed out".to_owned());
     assert_eq!(readings_of(streaming_relay(), slot).rule_value(M::ManualTableGaps), None);
+}
+
+/// Returns a report in which two tables lack their payload column.
+fn report_with_two_held_tables() -> SlotReport {
+    let gap = |table: &str| {
+        let fix = Some(format!("add it to `{table}`"));
+        let failure = ReportedFailure::new(format!("`{table}` has no payload"), fix.clone())
+            .with_held_column(Some(&format!("{table}.payload")));
+        TableGap {
+            table: Some(table.to_owned()),
+            rows: Some(1),
+            fix,
+            failure: Some(failure),
+            ..TableGap::default()
+        }
+    };
+    SlotReport { gaps: vec![gap("a.p"), gap("a.q")], ..monitor_report() }
+}
+
+#[test]
+fn only_the_active_instance_pages_for_a_gap() {
+    let active = readings_of(streaming_relay(), report_with_two_held_tables());
+    assert_value(&active, M::ManualTableGaps, 2.0);
+
+    // The zero resolves an alert from the time when this instance was active.
+    for (seconds, expected) in [(0, None), (60, Some(0.0))] {
+        let standby = RelayStatus {
+            ownership: Ownership::Standby { holder: "another relay".to_owned() },
+            state_since: Timestamp::now().plus_micros(-seconds * 1_000_000),
+            ..streaming_relay()
+        };
+        let readings = readings_of(standby, report_with_two_held_tables());
+        assert_eq!(readings.rule_value(M::ManualTableGaps), expected);
+    }
+}
+
+#[test]
+fn the_entry_of_a_held_table_does_not_count_the_gaps_of_other_tables() {
+    let monitor = report_with_two_held_tables();
+    let status = StatusSnapshot { relay: streaming_relay(), monitor, ..StatusSnapshot::default() };
+    let attention = status.diagnosed().attention;
+    let consequences = attention.iter().flat_map(|entry| &entry.consequences);
+    assert_eq!(
+        Vec::from_iter(consequences.map(|it| it.text.as_str())),
+        [
+            "table `a.p` has a gap of 1 unprocessed row",
+            "table `a.q` has a gap of 1 unprocessed row"
+        ]
+    );
 }
 
 #[test]

@@ -23,6 +23,7 @@ on_postgres!(
     streamed_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     polled_events_arrive_after_a_restart_beside_one_broken_tenant_of_each_kind,
     rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have_one,
+    two_incomplete_tenants_are_counted_apart_and_each_get_a_skip_command,
     the_printed_skip_spares_an_event_that_lacks_only_another_column,
     a_skipped_event_is_not_resent_after_its_payload_is_renamed,
     tenants_that_are_added_during_a_gap_do_not_stop_a_running_relay,
@@ -367,6 +368,51 @@ async fn rows_without_an_id_or_payload_stay_unmarked_and_are_sent_once_they_have
         output.status.success().then_some(())
     })
     .await;
+}
+
+async fn two_incomplete_tenants_are_counted_apart_and_each_get_a_skip_command(server: Server) {
+    let tenants = Tenants::new(server, "wal", json!([{"topic": "events"}])).await;
+    let mut relay = Relay::streaming(&tenants.settings).await;
+    for tenant in ["p", "q"] {
+        let create = tenants.create_sql(tenant, "").replace("payload jsonb,", "");
+        tenants.run(&(create + &tenants.publish_sql(tenant))).await;
+        tenants.run(&format!("INSERT INTO tenant_{tenant} VALUES ('1', 'order', 'k')")).await;
+    }
+    for tenant in ['p', 'q'] {
+        tenants.wait_for_parked(tenant, 1).await;
+    }
+    let listed = run_parked_ok(&tenants.settings, &["list"]);
+    assert_eq!(listed.matches("key (whole table)").count(), 2, "{listed}");
+
+    for tenant in ['p', 'q'] {
+        tenants.run(&format!("ALTER TABLE tenant_{tenant} ADD payload jsonb DEFAULT '{{}}'")).await;
+        tenants.wait_for_parked(tenant, 2).await;
+    }
+    assert_two_incomplete_tenants(&mut relay).await;
+
+    // A new process has only the stored events to go by, and a standby only the stored report.
+    let mut relay = tenants.restart(relay).await;
+    assert_two_incomplete_tenants(&mut relay).await;
+    assert_eq!(relay.counter("pgoutbox_parked_events", &[]).await, 2.0);
+    assert_eq!(relay.counter("pgoutbox_incomplete_events", &[]).await, 2.0);
+    let mut standby = Relay::start(&tenants.settings.clone().with_free_http_port());
+    standby.wait_state("standby").await;
+    assert_two_incomplete_tenants(&mut standby).await;
+}
+
+/// Waits for the status of the tenants `p` and `q`, which each have an incomplete event and its
+/// backfilled row.
+async fn assert_two_incomplete_tenants(relay: &mut Relay) {
+    let has_counts = |status: &Value| {
+        let active = &status["active"];
+        let mut obstacles = active["parked"]["obstacles"].as_array().into_iter().flatten();
+        active["undelivered_events"] == 2
+            && obstacles.any(|it| it["incomplete"] == 2 && it["held_tables"] == 2)
+    };
+    relay.wait_status("the separate counts", has_counts).await;
+    for tenant in ['p', 'q'] {
+        wait_for_skip_command(relay, tenant).await;
+    }
 }
 
 async fn the_printed_skip_spares_an_event_that_lacks_only_another_column(server: Server) {
