@@ -553,6 +553,6 @@ type QueueIdentity = [Option<String>; 5];
 
 fn queue_identity(event: &ParkedEventSummary) -> QueueIdentity {
     let ParkedEventSummary { sink, schema, table, key, id, .. } = event;
-    let id_if_keyless = key.is_none().then(|| id.clone());
+    let id_if_keyless = event.is_keyless().then(|| id.clone());
     [sink.clone(), Some(schema.clone()), Some(table.clone()), key.clone(), id_if_keyless]
 }

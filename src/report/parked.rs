@@ -24,8 +24,10 @@ pub struct ParkedEventSummary {
     pub sink: Option<String>,
     pub destination: String,
     /// The values that form the ordering key, joined with `/`. It is `None` for an event without a
-    /// key.
+    /// key, and under the table-wide key.
     pub key: Option<String>,
+    #[serde(default, skip_serializing)]
+    pub has_table_wide_key: bool,
     pub event_type: Option<String>,
     /// The database schema of `table`.
     pub schema: String,
@@ -71,6 +73,11 @@ impl ParkedEventSummary {
             failure = failure.code(code);
         }
         may_skip(&failure)
+    }
+
+    /// Whether the event waits alone, because it has no ordering key.
+    pub const fn is_keyless(&self) -> bool {
+        self.key.is_none() && !self.has_table_wide_key
     }
 
     pub fn as_selected(&self) -> SelectedEvent<'_> {

@@ -104,7 +104,9 @@ fn counts(report: &ActiveStatus) -> Vec<Value> {
     let mut parts = vec![json!([report.undelivered_events, report.window_at_limit])];
     // `more_obstacles` counts the obstacles that are not listed.
     parts.push(json!([parked.events, parked.dead, parked.more_obstacles]));
-    parts.extend(parked.obstacles.iter().map(|it| json!([it.events, it.parked, it.event])));
+    for it in &parked.obstacles {
+        parts.push(json!([it.events, it.parked, it.incomplete, it.held_tables, it.event]));
+    }
     parts.extend(paused.iter().map(|pause| json!(pause.events)));
     parts.extend(attention.iter().map(|entry| json!(entry.consequences.len())));
     parts

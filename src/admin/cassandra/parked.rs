@@ -99,12 +99,14 @@ impl ParkedEvents {
         let rejection = record.refusal();
         let rejection = rejection.as_ref();
         let skip = record.skip.as_ref();
+        let has_table_wide_key = record.key().is_some_and(|parts| parts.is_empty());
         ParkedEventSummary {
             id: record.id.clone(),
             state: record.state,
             sink: record.sink.clone(),
             destination: record.destination.clone(),
-            key: record.key_text(),
+            key: record.key_text().filter(|_| !has_table_wide_key),
+            has_table_wide_key,
             event_type: None,
             schema,
             table,
@@ -133,7 +135,7 @@ impl ParkedEvents {
 /// Identifies the queue of the event's sink and ordering key. An event without a key has a queue of
 /// its own.
 fn queue_hash(event: &ParkedEventSummary) -> i64 {
-    let own_place = event.key.is_none().then(|| event.place());
+    let own_place = event.is_keyless().then(|| event.place());
     FixedState::default().hash_one((&event.sink, &event.key, own_place)).cast_signed()
 }
 

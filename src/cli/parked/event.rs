@@ -18,8 +18,7 @@ const MAX_VALUE_CHARS: usize = 300;
 
 /// Formats an event as an entry of a list. `with_table` adds a line that names its table.
 pub(super) fn list_entry_lines(event: &ParkedEventSummary, with_table: bool) -> Vec<StatusLine> {
-    let key = event.key.as_deref().map(quote_if_unclear);
-    let key = key.map_or_else(String::new, |key| format!(", key {key}"));
+    let key = describe_key(event).map_or_else(String::new, |key| format!(", key {key}"));
     let mut lines = vec![
         StatusLine::new("event", format!("{}{key}", type_and_id(event))),
         StatusLine::new("to", describe_destination(event)),
@@ -35,9 +34,7 @@ pub(super) fn list_entry_lines(event: &ParkedEventSummary, with_table: bool) -> 
 pub(super) fn detail_lines(ParkedRow { summary: event, columns }: &ParkedRow) -> Vec<StatusLine> {
     let ParkedEventSummary { schema, table, commit_lsn, committed_at, bytes, .. } = event;
     let mut lines = vec![StatusLine::new("event", type_and_id(event))];
-    lines.extend(
-        event.key.as_ref().map(|key| StatusLine::new("key", quote_if_unclear(key).into_owned())),
-    );
+    lines.extend(describe_key(event).map(|key| StatusLine::new("key", key)));
     lines.push(StatusLine::new("to", describe_destination(event)));
     lines.extend(state_lines(event));
     lines.extend(event.last_tried_at.map(|at| StatusLine::new("last tried", at.to_string())));
@@ -61,6 +58,14 @@ pub(super) fn detail_lines(ParkedRow { summary: event, columns }: &ParkedRow) ->
         lines.extend(format!("  {command}").split('\n').map(StatusLine::unlabeled));
     }
     lines
+}
+
+/// Returns the key under which the event waits, or `None` if it has none.
+pub(super) fn describe_key(event: &ParkedEventSummary) -> Option<String> {
+    if event.has_table_wide_key {
+        return Some("(whole table)".to_owned());
+    }
+    event.key.as_deref().map(|key| quote_if_unclear(key).into_owned())
 }
 
 fn type_and_id(ParkedEventSummary { event_type, id, .. }: &ParkedEventSummary) -> String {
@@ -177,6 +182,7 @@ mod tests {
             sink: Some("events".to_owned()),
             destination: "refund".to_owned(),
             key: Some("ord-17".to_owned()),
+            has_table_wide_key: false,
             event_type: Some("OrderRefunded".to_owned()),
             schema: "public".to_owned(),
             table: "outbox".to_owned(),

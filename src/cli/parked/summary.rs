@@ -6,8 +6,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use super::event::describe_key;
 use super::{QueueIdentity, queue_identity};
 use crate::cli::screen::{StatusLine, Tone};
+use crate::outbox::INCOMPLETE_ROW_CODE;
 use crate::primitives::advice::{PARKED_LIST, PARKED_SHOW};
 use crate::primitives::shell::quote_if_unclear;
 use crate::primitives::terminal::truncate_with_ellipsis;
@@ -68,8 +70,16 @@ impl BlockedKeys {
             return None;
         }
 
-        let events = counted(keys.iter().map(|(_, events)| events).sum(), "parked event");
-        let total = format!("{events}, {}", counted(keys.len() as u64, "ordering key"));
+        let mut totals = Vec::new();
+        for (noun, is_incomplete) in [("parked event", false), ("incomplete event", true)] {
+            let of_kind = keys.iter().filter(|(first, _)| lacks_value(first) == is_incomplete);
+            let events: u64 = of_kind.map(|(_, events)| events).sum();
+            if events > 0 {
+                totals.push(counted(events, noun));
+            }
+        }
+        totals.push(counted(keys.len() as u64, "ordering key"));
+        let total = totals.join(", ");
         let hidden = keys.len().saturating_sub(limit);
         keys.truncate(limit);
 
@@ -93,6 +103,11 @@ impl BlockedKeys {
     }
 }
 
+/// Whether the event waits because it has no ID or payload. Its backfilled row may be parked too.
+fn lacks_value(event: &ParkedEventSummary) -> bool {
+    event.has_table_wide_key && event.code.as_deref() == Some(INCOMPLETE_ROW_CODE)
+}
+
 /// Returns the event's error code. A rejection without a code gives `(rejected)`, and an event that
 /// was parked without a delivery attempt of its own gives `(waiting)`.
 fn cause_label(event: &ParkedEventSummary) -> &str {
@@ -106,11 +121,9 @@ fn row_cells(first: &ParkedEventSummary, events: u64, now: Timestamp) -> [String
         ParkedState::Dead => " (dead)",
         ParkedState::Parked | ParkedState::Skipped => "",
     };
+    let key = describe_key(first).unwrap_or_else(|| quote_if_unclear("(none)").into_owned());
     [
-        truncate_with_ellipsis(
-            &quote_if_unclear(first.key.as_deref().unwrap_or("(none)")),
-            MAX_CELL_CHARS,
-        ),
+        truncate_with_ellipsis(&key, MAX_CELL_CHARS),
         format!("{}{state}", cause_label(first)),
         events.to_string(),
         show_seconds(now.seconds_since(first.committed_at).max(0.0)),

@@ -44,6 +44,7 @@
 //! | `held` | Keeps a key's held events in commit order |
 //! | `copies` | Tracks the held events that also have a row in the store |
 //! | `groups` | Groups the keys by cause, and keeps each group's backoff |
+//! | `table_holds` | Remembers why each held table waits, for the status |
 //! | `replay` | Recognizes stored events that the source delivers again after a restart |
 //! | `precedence` | Decides which earlier events an event must wait for |
 //! | `writes` | Chooses the held events to store, and tracks how full the store is |
@@ -65,6 +66,7 @@ mod key;
 mod held;
 mod copies;
 mod groups;
+mod table_holds;
 mod replay;
 mod precedence;
 mod writes;
@@ -105,6 +107,7 @@ use self::schedule::KeyRetryLimiters;
 pub use self::schedule::MAX_PROBES_PER_SINK;
 pub use self::schema_wait::SCHEMA_REFRESH;
 pub use self::status::HeldFor;
+use self::table_holds::TableHold;
 pub use self::writes::Flush;
 use self::writes::StoreWrites;
 use crate::outbox::Place;
@@ -118,6 +121,8 @@ pub struct Queues {
     /// an entry in `keys`, because it blocks nothing.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
+    /// The blocked keys that stand for a whole table.
+    table_holds: HashMap<QueueId, TableHold, FixedState>,
     /// The stored copies of the events that are also in memory, by each event's sequence number.
     copies: HashMap<u64, StoredCopy, FixedState>,
     /// The keys in [`KeyState::Due`], in the order in which to retry them.
@@ -207,6 +212,7 @@ impl Queues {
     /// Holds an event that was rejected or cannot be routed, which blocks its key.
     pub fn hold_rejected(&mut self, id: QueueId, event: HeldEvent, cause: Cause, now: Instant) {
         let backoff = self.backoff(&cause, now);
+        self.record_table_hold(id, &event.event.shape, &cause.failure);
         let group = self.groups.record_failure(cause, now);
         if let Some(key) = self.keys.get(&id).copied() {
             // Rejections arrive in any order, so this event can be older than all that already wait
@@ -320,6 +326,7 @@ impl Queues {
             self.groups.get_mut(key.group).key_count -= 1;
         }
         self.large_pages.remove(&id);
+        self.table_holds.remove(&id);
         let events = self.held.remove(&id).unwrap_or_default().events;
         self.held_count -= events.len();
         events

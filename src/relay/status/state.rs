@@ -256,6 +256,12 @@ impl RelayStatus {
         self.only_in_memory() + self.parked.events
     }
 
+    /// The undelivered events for a report, which counts the
+    /// [incomplete](ObstacleStatus::incomplete) ones separately.
+    pub fn undelivered_without_incomplete(&self) -> u64 {
+        self.undelivered().saturating_sub(self.parked.incomplete())
+    }
+
     /// The events in the window, without the parked ones that are loaded for a retry.
     pub const fn only_in_memory(&self) -> u64 {
         self.window_events.saturating_sub(self.parked.retrying)

@@ -58,6 +58,8 @@ struct PageData {
     window_at_limit: bool,
     /// The number of dead letters that are stored with the parked events.
     dead_events: u64,
+    /// See [`ObstacleStatus::incomplete`]. `undelivered_events` does not include them.
+    incomplete_events: u64,
     /// The WAL that the slot retains, and its limit, if one is known.
     room: Option<WalUsage>,
     source: SourceFigures,
@@ -115,6 +117,8 @@ struct ParkedCause {
     code: String,
     /// Whether the destination accepts events again, so that `reason` describes the past.
     catching_up: bool,
+    /// How many of `events` are [incomplete](ObstacleStatus::incomplete).
+    incomplete: u64,
     destinations: Vec<ParkedDestination>,
 }
 
@@ -211,6 +215,7 @@ fn page_data(query: &str, audience: Audience, endpoint: &EndpointState) -> PageD
             fix: obstacle.remediation(),
             event: obstacle.event.clone(),
             events: obstacle.events,
+            incomplete: obstacle.incomplete,
             destination: merged.destination().unwrap_or_default().to_owned(),
             code: obstacle.code.clone(),
             catching_up: obstacle.catching_up,
@@ -231,6 +236,7 @@ fn page_data(query: &str, audience: Audience, endpoint: &EndpointState) -> PageD
         window_at_limit: delivery.window_at_limit,
         alerts: snapshot.firing_alerts(),
         dead_events: parked.dead,
+        incomplete_events: parked.incomplete(),
         source: SourceFigures::of(&status.config, &snapshot.monitor),
         topology: Topology::of(&status.config),
         room: WalUsage::of(&snapshot.monitor),

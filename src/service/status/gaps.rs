@@ -79,10 +79,13 @@ impl<'a> RankedGaps<'a> {
     /// Returns the most urgent gap, and a text with its size and the number of other gaps.
     pub fn most_urgent(&self) -> Option<(&'a TableGap, String)> {
         let (first, rest) = self.0.split_first()?;
-        let text = match rest.len() as u64 {
-            0 => describe_size(first),
-            more => format!("{} (and {})", describe_size(first), counted(more, "more gap")),
-        };
+        // A held table's gap is shown in that table's entry, where the others would seem to be its
+        // own.
+        let is_held = first.failure.as_ref().is_some_and(|it| it.origin.held_column().is_some());
+        let mut text = describe_size(first);
+        if !is_held && !rest.is_empty() {
+            text.push_str(&format!(" (and {})", counted(rest.len() as u64, "more gap")));
+        }
         Some((*first, text))
     }
 }

@@ -15,7 +15,7 @@ use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::monitor::{SlotReport, SlotStatistics};
 use crate::postgres::state::LossCause;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{RelayStatus, SinkStatus, State};
+use crate::relay::status::state::{ParkedStatus, RelayStatus, SinkStatus, State};
 
 type Gauges = Vec<Result<GaugeVec, Error>>;
 
@@ -30,6 +30,7 @@ pub(super) fn gauges(readings: &Readings) -> Result<Vec<GaugeVec>, Error> {
         let monitor = readings.sample().unwrap_or(&unknown);
         gauges.extend([
             pause_gauges(&readings.relay),
+            incomplete_gauges(&readings.relay),
             slot_gauges(monitor),
             server_gauges(monitor),
             gap_gauges(monitor),
@@ -122,6 +123,11 @@ fn pause_gauges(relay: &RelayStatus) -> Gauges {
         labeled_gauge("paused_events", "Events that wait for a paused sink", "sink", events),
         gauge("paused_parked_events", "Parked events that a pause explains", to_f64(parked)),
     ]
+}
+
+fn incomplete_gauges(relay: &RelayStatus) -> Gauges {
+    let events = relay.parked.table().map(ParkedStatus::incomplete);
+    vec![gauge("incomplete_events", "Parked events without an ID or payload", to_f64(events))]
 }
 
 fn slot_gauges(monitor: &SlotReport) -> Gauges {

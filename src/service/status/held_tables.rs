@@ -25,10 +25,17 @@ pub(super) fn held_tables(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Held
         Some(HeldTable { name: gap.table.clone()?, failure, is_gap: true })
     });
     let in_obstacles = relay.failing_obstacles().filter_map(|it| of_obstacle(it, monitor));
+    // An obstacle's own failure names only one of its tables.
+    let listed_holds = relay.failing_obstacles().flat_map(|obstacle| &obstacle.column_holds);
+    let in_lists =
+        listed_holds.cloned().map(|(name, failure)| HeldTable { name, failure, is_gap: false });
 
     let mut tables = Vec::from_iter(in_gaps);
-    for table in in_obstacles {
-        if tables.iter().all(|known| known.name != table.name) {
+    for table in in_obstacles.chain(in_lists) {
+        let is_same = |known: &HeldTable| {
+            known.name == table.name || known.failure.is_same_as(&table.failure)
+        };
+        if !tables.iter().any(is_same) {
             tables.push(table);
         }
     }

@@ -112,8 +112,8 @@ impl InstanceStatus {
 pub struct ActiveStatus {
     pub name: String,
     pub state: String,
-    /// The number of events that were read and are still to be delivered. It is `None` in the
-    /// report of release 0.9.0, which has no `alerts` either.
+    /// The number of events that were read and are still to be delivered, without the incomplete
+    /// ones. It is `None` in the report of release 0.9.0, which has no `alerts` either.
     pub undelivered_events: Option<u64>,
     /// Whether more events than those may wait in the source, because the window has no room.
     pub window_at_limit: bool,
@@ -137,7 +137,7 @@ impl ActiveStatus {
         Some(Self {
             name: status.instance.clone(),
             state: relay.state.name().to_owned(),
-            undelivered_events: Some(relay.undelivered()),
+            undelivered_events: Some(relay.undelivered_without_incomplete()),
             window_at_limit: relay.window_at_limit,
             alerts: status.alerts.iter().map(FiringAlert::of).collect(),
             parked: relay.parked.clone(),
@@ -180,7 +180,7 @@ impl StatusSnapshot {
             Some(active) => active.undelivered_events,
             // Without a session, the events of the last one still wait. But nothing is being read,
             // so a zero would mean nothing.
-            None => Some(self.relay.undelivered()).filter(|events| *events > 0),
+            None => Some(self.relay.undelivered_without_incomplete()).filter(|events| *events > 0),
         }
     }
 

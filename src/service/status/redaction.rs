@@ -118,6 +118,10 @@ fn redact_parked(parked: &mut ParkedStatus) {
         obstacle.destination.clear();
         hide_error(Some(&mut obstacle.reason));
         obstacle.fix = Some(hidden_fix());
+        for (_table, failure) in &mut obstacle.column_holds {
+            hide_error(Some(&mut failure.error));
+            failure.fix = Some(hidden_fix());
+        }
     }
 }
 

@@ -23,7 +23,8 @@ pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 /// [`make_readable`]. `rtrim` removes the count of rejections that may follow the class.
 pub(super) fn summary_columns_sql() -> String {
     format!(
-        "id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
+        "id, fate, sink, destination, array_to_string(nullif(key, '{{}}'), '/', '') AS key,
+         coalesce(cardinality(key) = 0, false) AS has_table_wide_key, event_type, table_schema AS schema,
          table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
          last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, {IS_ERASED} AS erased,
          size + (SELECT coalesce(sum(omitted), 0)::bigint FROM unnest(column_lengths) AS omitted) AS bytes,

@@ -17,7 +17,7 @@ use crate::relay::core::doubts::InDoubtEvents;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, waiting_behind_failure};
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{
-    ParkedEvent, ParkedQueueSummary, ParkedState, PendingDeadLetter, Refusal,
+    ParkedEvent, ParkedQueueSummary, ParkedState, PendingDeadLetter, Refusal, qualified_name,
 };
 use crate::relay::store::StoreContent;
 use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
@@ -169,6 +169,9 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
         .sinks()
         .find(|dispatcher| Some(&dispatcher.name) == sink.as_ref())
         .map(|dispatcher| dispatcher.index);
+    // An empty schema marks a logical message, which belongs to no table.
+    let is_whole_table = !schema.is_empty() && key.as_ref().is_some_and(Vec::is_empty);
+    let whole_table = is_whole_table.then(|| qualified_name(&schema, &table));
     let key = key.map(|parts| ordering_hash(&schema, &table, &parts));
     let age = rejection.as_ref().map(|it| time_since(cx, it.first_failed_at));
     let (failure, since) = match rejection {
@@ -178,7 +181,8 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
         None => (waiting_behind_failure(), cx.now.wall),
     };
     let cause = Cause { sink, destination, failure, event_id: id, since, age };
-    StoredQueue { id: QueueId::new(sink, key, first), first, event_count: events as u32, cause }
+    let id = QueueId::new(sink, key, first);
+    StoredQueue { id, first, event_count: events as u32, cause, whole_table }
 }
 
 /// Returns the table-wide key for this event. For a logical message, the message's prefix takes the

@@ -43,7 +43,7 @@ impl ParkedKey {
         let store_limits = ParkedTotals::default();
         let mut queues = Queues::new(store_limits, LoadCapacity::default(), now);
         // Block the key as the start of a session does, when it finds parked events in the store.
-        let stored = StoredQueue { id: queue, first, event_count: 3, cause };
+        let stored = StoredQueue { id: queue, first, event_count: 3, cause, whole_table: None };
         // `reconcile` also drops the held events that an operator has skipped, of which there are
         // none.
         let is_skipped = |_: &HeldEvent| false;

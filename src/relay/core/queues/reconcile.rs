@@ -32,6 +32,8 @@ pub struct StoredQueue {
     pub event_count: u32,
     /// Why the first event is parked.
     pub cause: Cause,
+    /// The table's name, if the queue has that table's table-wide key.
+    pub whole_table: Option<String>,
 }
 
 impl Queues {
@@ -135,9 +137,10 @@ impl Queues {
     /// Blocks the key of a stored queue, and lets it be retried at once.
     fn restore(
         &mut self,
-        StoredQueue { id, first, event_count: events, cause }: StoredQueue,
+        StoredQueue { id, first, event_count: events, cause, whole_table }: StoredQueue,
         now: Instant,
     ) {
+        self.restore_table_hold(id, whole_table, &cause.failure);
         let mut backoff = self.backoff(&cause, now);
         backoff.due = 0; // `due` counts from the start of the session, so the backoff has already ended.
 

@@ -297,9 +297,11 @@ impl Queues {
     /// new group and backoff.
     pub fn on_stored_rejected(&mut self, retry: RetryId, place: Place, cause: Cause, now: Instant) {
         let backoff = self.backoff(&cause, now);
+        let failure = cause.failure.clone();
         let group = self.groups.record_failure(cause, now);
         if let Some((id, BlockedKey { state: KeyState::Sending(_), .. })) = self.key_of_retry(retry)
         {
+            self.update_table_hold(id, &failure);
             self.set_state(id, group, KeyState::Recalling(retry), backoff);
         }
         self.on_recalled(Origin::Stored { retry }, place);

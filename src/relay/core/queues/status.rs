@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::groups::{FailureGroup, holds_whole_table};
+use super::groups::FailureGroup;
 use super::retries::{KeyRetry, RetryKind};
+use super::table_holds::TableHold;
 use super::{Cause, GroupId, HeldEvent, Queues};
 use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Failure, FailureClass};
@@ -23,21 +24,24 @@ use crate::routing::{Destination, SinkIndex};
 const MAX_LISTED: usize = 100;
 /// The most halted events that the relay's state names.
 const MAX_NAMED_EVENTS: usize = 3;
+/// The most tables of one group whose column holds are listed.
+const MAX_LISTED_HOLDS: usize = 10;
 
 /// The fix for events whose destination has recovered.
 const NO_ACTION: &str = "no action is needed; the relay delivers these events automatically";
 
 /// A summary of the keys and retries of one failure group.
 #[derive(Default)]
-struct GroupCounts {
+struct GroupCounts<'a> {
     stored_events: u64,
     held_events: u64,
     /// The events that were held, and that a retry has handed to their sink.
     released_events: u64,
     keys_with_stored_events: u64,
     deferred_keys: usize,
-    /// The keys whose events have no route.
-    unrouted_keys: u64,
+    table_holds: Vec<&'a TableHold>,
+    /// See [`ObstacleStatus::incomplete`].
+    incomplete_events: u64,
     is_halted: bool,
 }
 
@@ -126,16 +130,19 @@ impl Queues {
         }
     }
 
-    fn count_by_group(&self) -> BTreeMap<GroupId, GroupCounts> {
-        let mut by_group = BTreeMap::<GroupId, GroupCounts>::new();
+    fn count_by_group(&self) -> BTreeMap<GroupId, GroupCounts<'_>> {
+        let mut by_group = BTreeMap::<GroupId, GroupCounts<'_>>::new();
         for (id, key) in &self.keys {
             let counts = by_group.entry(key.group).or_default();
             if key.stored_count > 0 {
                 counts.stored_events += u64::from(key.stored_count);
                 counts.keys_with_stored_events += 1;
             }
-            if id.sink.is_none() {
-                counts.unrouted_keys += 1;
+            if let Some(hold) = self.table_holds.get(id) {
+                counts.table_holds.push(hold);
+                if hold.has_incomplete_events() {
+                    counts.incomplete_events += u64::from(key.stored_count);
+                }
             }
             if self.deferred.contains(id) {
                 counts.deferred_keys += 1;
@@ -324,7 +331,7 @@ impl Queues {
 /// Says what the events of one group wait for, and what the operator should do.
 fn describe_group(
     group: &FailureGroup,
-    counts: &GroupCounts,
+    counts: &GroupCounts<'_>,
     sink_name: impl Fn(SinkIndex) -> String,
     is_reachable: impl Fn(SinkIndex) -> bool,
     is_store_failing: bool,
@@ -366,9 +373,19 @@ fn describe_group(
         can_skip: may_skip(&failure) && !catching_up && !is_held_up_by_store,
         outlasts_outage: outlasts_outage(&failure),
         held_column: failure.held_column().map(str::to_owned),
-        // A held table's only key without a route is its table-wide key.
-        held_tables: if holds_whole_table(&failure) { counts.unrouted_keys } else { 0 },
+        held_tables: counts.table_holds.len() as u64,
+        column_holds: list_column_holds(&counts.table_holds),
+        incomplete: counts.incomplete_events,
     }
+}
+
+/// Returns the first few tables that are under a column hold, by name, each with its failure.
+fn list_column_holds(holds: &[&TableHold]) -> Vec<(String, ReportedFailure)> {
+    let mut holds: Vec<&TableHold> =
+        holds.iter().copied().filter(|hold| hold.is_column_hold()).collect();
+    holds.sort_unstable_by(|a, b| a.table.cmp(&b.table));
+    let listed = holds.into_iter().take(MAX_LISTED_HOLDS);
+    listed.map(|hold| (hold.table.clone(), ReportedFailure::of(&hold.failure))).collect()
 }
 
 /// The fix to show for a failure. Without a known fix, this returns `None` if [`may_skip`] allows
@@ -473,6 +490,27 @@ mod tests {
             assert_eq!(obstacle.reason, format!("table 1000 is held ({code})"));
             assert_eq!(obstacle.held_tables, 1000);
         }
+    }
+
+    #[test]
+    fn a_key_whose_route_misses_a_column_is_not_counted_as_a_table() {
+        let now = Instant::now();
+        let mut queues = Queues::default();
+        let event = held_event(10, now);
+        let cause = Cause {
+            sink: None,
+            destination: String::new(),
+            failure: Failure::fixable("the row has no such column").code(MISSING_COLUMN_CODE),
+            event_id: event.id.clone(),
+            since: Timestamp::from_micros(0),
+            age: None,
+        };
+        let queue = QueueId::new(/* sink */ None, Some(7), event.place);
+        queues.hold_rejected(queue, event, cause, now);
+        hold_unrouted(&mut queues, 1, 11, MISSING_COLUMN_CODE);
+
+        let obstacle = only_obstacle(&mut queues);
+        assert_eq!((obstacle.keys, obstacle.held_tables), (2, 1));
     }
 
     #[test]

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::ReportedFailure;
-use crate::outbox::INCOMPLETE_ROW_CODE;
 use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
@@ -85,12 +84,20 @@ pub struct ObstacleStatus {
     /// Whether the failure would keep the events waiting even if their sink were reachable.
     pub outlasts_outage: bool,
     /// The column as `table.column`, if the events wait because of a column hold.
-    #[serde(skip)]
     pub held_column: Option<String>,
     /// The number of tables whose events all wait, as under a column hold. `reason` names only
     /// one.
-    #[serde(skip)]
     pub held_tables: u64,
+    /// The first few of those tables that are under a column hold, each with its own failure. The
+    /// JSON shows them under `problems`.
+    #[serde(skip)]
+    pub column_holds: Vec<(String, ReportedFailure)>,
+    /// How many of `parked` are *incomplete*: they wait under the table-wide key of a table that
+    /// had no ID or payload column.
+    ///
+    /// A backfill reads their rows as new events, which wait behind them. The two cannot be
+    /// matched, because an incomplete event may have no ID. So reports do not add them up.
+    pub incomplete: u64,
 }
 
 impl ParkedStatus {
@@ -98,6 +105,16 @@ impl ParkedStatus {
     /// not known yet or the relay cannot park events.
     pub fn table(&self) -> Option<&Self> {
         (self.max_events > 0).then_some(self)
+    }
+
+    /// Returns how many of `events` are [incomplete](ObstacleStatus::incomplete).
+    pub fn incomplete(&self) -> u64 {
+        self.obstacles.iter().map(|obstacle| obstacle.incomplete).sum()
+    }
+
+    /// Returns `events` without the incomplete ones.
+    pub fn complete(&self) -> u64 {
+        self.events.saturating_sub(self.incomplete())
     }
 
     /// Returns the obstacle to name in a summary. It finds the error code that affects the most
@@ -125,19 +142,29 @@ impl ParkedStatus {
         // used. The list of obstacles may be truncated, and `events + waiting` omits held
         // events while they are being retried.
         let listed_events: u64 = self.obstacles.iter().map(|it| it.events).sum();
-        let total = listed_events.max(self.events + self.waiting);
+        let incomplete = self.incomplete();
+        let total = listed_events.max(self.events + self.waiting).saturating_sub(incomplete);
 
         let other_obstacles = self.obstacles.iter().filter(|it| it.reason != main.reason);
-        let other_events: u64 = other_obstacles.map(|it| it.events).sum();
+        let other_events: u64 = other_obstacles.map(ObstacleStatus::complete).sum();
         let others = match other_events {
             0 => String::new(),
             events => format!(", {events} of them for other causes"),
         };
         let are = if total == 1 { "is" } else { "are" };
-        let state = if self.events < total { "waiting" } else { "parked" };
+        let state = if self.complete() < total { "waiting" } else { "parked" };
         let at_least = if is_lower_bound { "at least " } else { "" };
         let events = counted(total, "event");
-        Some(format!("{}: {at_least}{events} {are} {state}{others}", main.reason))
+        let complete_count = format!("{at_least}{events} {are} {state}{others}");
+
+        let are = if incomplete == 1 { "is" } else { "are" };
+        let incomplete_count = format!("{} {are} parked", counted(incomplete, "incomplete event"));
+        let counts = match (incomplete, total) {
+            (0, _) => complete_count,
+            (_, 0) => format!("{at_least}{incomplete_count}"),
+            _ => format!("{incomplete_count}, and {complete_count}"),
+        };
+        Some(format!("{}: {counts}", main.reason))
     }
 
     /// Returns the number of events that count towards `max_events`: those still to be sent, and
@@ -156,6 +183,11 @@ impl ParkedStatus {
 }
 
 impl ObstacleStatus {
+    /// Returns `events` without the incomplete ones.
+    const fn complete(&self) -> u64 {
+        self.events.saturating_sub(self.incomplete)
+    }
+
     /// Whether the failed deliveries of these events add to `count`.
     pub fn is_counted_in(&self, count: &FailureCount) -> bool {
         // A failure without a code is counted by its outcome, but grouped under a generic code.
@@ -179,6 +211,10 @@ impl ObstacleStatus {
     /// Describes the waiting events, as in
     /// ``43 events with 2 keys have been parked since 10:41 UTC, including event `7` ``.
     pub fn describe_events(&self, now: Timestamp) -> String {
+        if self.incomplete > 0 {
+            return self.describe_incomplete_events(now);
+        }
+
         let Self { events, parked, keys, since, halts, held_tables, .. } = self;
         let mut text = counted(*events, "event");
         if *held_tables > 1 {
@@ -204,15 +240,20 @@ impl ObstacleStatus {
             event if *events == 1 => format!(" (event `{event}`)"),
             event => format!(", including event `{event}`"),
         };
-        // A backfill reads a completed row as a new event, which waits under its own key. An
-        // incomplete event may have no ID, so the two cannot be matched.
-        let has_complete_events = *keys > (*held_tables).max(1);
-        let remark = if self.code == INCOMPLETE_ROW_CODE && has_complete_events {
-            " (an incomplete event and its backfilled row count as two)"
-        } else {
-            ""
+        format!("{text} {have} {state} since {}{example}", since.format_to_minute(now))
+    }
+
+    fn describe_incomplete_events(&self, now: Timestamp) -> String {
+        let mut text = counted(self.incomplete, "incomplete event");
+        if self.held_tables > 1 {
+            text.push_str(&format!(" of {} tables", self.held_tables));
+        }
+        let (have, them) = if self.incomplete == 1 { ("has", "it") } else { ("have", "them") };
+        let behind = match self.complete() {
+            0 => String::new(),
+            events => format!(", with {} behind {them}", counted(events, "event")),
         };
-        format!("{text} {have} {state} since {}{example}{remark}", since.format_to_minute(now))
+        format!("{text} {have} been parked since {}{behind}", self.since.format_to_minute(now))
     }
 
     /// Returns what an operator should do. That is normally the obstacle's fix, after which the
@@ -295,15 +336,31 @@ mod tests {
     }
 
     #[test]
-    fn a_description_of_held_tables_says_what_its_count_includes() {
-        let code = INCOMPLETE_ROW_CODE.to_owned();
-        let tenants = ObstacleStatus { code, held_tables: 2, ..obstacle(9, 9, 2) };
+    fn incomplete_events_are_not_added_to_those_behind_them() {
+        let tenants = ObstacleStatus { held_tables: 2, ..obstacle(9, 9, 3) };
         assert_description(&tenants, "9 events of 2 tables have been parked since 00:00 UTC");
+
+        let tenants = ObstacleStatus { incomplete: 4, ..tenants };
         assert_description(
-            &ObstacleStatus { keys: 3, ..tenants },
-            "9 events of 2 tables have been parked since 00:00 UTC (an incomplete event and its \
-             backfilled row count as two)",
+            &tenants,
+            "4 incomplete events of 2 tables have been parked since 00:00 UTC, with 5 events \
+             behind them",
         );
+        let parked = ParkedStatus { events: 9, obstacles: vec![tenants], ..Default::default() };
+        let summary = parked.summary(/* is_lower_bound */ false).unwrap();
+        assert!(summary.ends_with(": 4 incomplete events are parked, and 5 events are parked"));
+    }
+
+    #[test]
+    fn a_stored_obstacle_keeps_its_held_tables_and_an_older_one_has_none() {
+        let held_column = Some("a.b.payload".to_owned());
+        let held =
+            ObstacleStatus { held_column, held_tables: 2, incomplete: 4, ..obstacle(9, 9, 3) };
+        let stored = serde_json::to_string(&held).unwrap();
+        assert_eq!(serde_json::from_str::<ObstacleStatus>(&stored).unwrap(), held);
+
+        let older: ObstacleStatus = serde_json::from_str(r#"{"events": 9}"#).unwrap();
+        assert_eq!(older, ObstacleStatus { events: 9, ..ObstacleStatus::default() });
     }
 
     #[test]

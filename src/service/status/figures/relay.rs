@@ -61,10 +61,10 @@ pub(super) const WINDOW_FULL: MetricDefinition = MetricDefinition {
 };
 
 pub(super) const PARKED_EVENTS: MetricDefinition = MetricDefinition {
-    value: |readings| Some(readings.relay.parked.table()?.events as f64),
+    value: |readings| Some(readings.relay.parked.table()?.complete() as f64),
     value_for_rules: |readings, _| {
         let parked = parked_without_pauses(&readings.relay);
-        zero_after_handover(readings, parked.table().map(|table| table.events as f64))
+        zero_after_handover(readings, parked.table().map(|table| table.complete() as f64))
     },
     symptom: |readings, _| {
         Some(explain_parked_totals(readings, &parked_without_pauses(&readings.relay)))
@@ -142,7 +142,11 @@ pub(super) const SECONDS_SINCE_DELIVERY: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.seconds_since_delivery),
     value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
-        let events = unpaused_events(&readings.relay);
+        let unpaused = unpaused_events(&readings.relay);
+        let events = match readings.relay.parked.incomplete() {
+            0 => unpaused.to_string(),
+            count => format!("{count} incomplete and {} others", unpaused.saturating_sub(count)),
+        };
         let headline = format!(
             "no event has been acknowledged for {formatted_value} although {events} are waiting"
         );
@@ -326,9 +330,9 @@ pub(super) const RELOAD_REFUSED: MetricDefinition = MetricDefinition {
     gauge: Some(Gauge::for_every_source("1 from a refused reload until one succeeds")),
 };
 
-/// Substitutes 0 once this relay has been a standby for [`HANDOVER_SECONDS`]. Only the active relay
-/// knows the parked events, and an unknown value would keep their alerts firing on the standby.
-fn zero_after_handover(readings: &Readings, value: Option<f64>) -> Option<f64> {
+/// Substitutes 0 once this relay has been a standby for [`HANDOVER_SECONDS`]. It suits a value that
+/// only the active relay knows, whose alerts would otherwise keep firing on the standby.
+pub(super) fn zero_after_handover(readings: &Readings, value: Option<f64>) -> Option<f64> {
     let is_standby = readings.relay.ownership.is_standby();
     let seconds_in_state = readings.time.seconds_since(readings.relay.state_since);
     if is_standby && seconds_in_state >= HANDOVER_SECONDS { Some(0.0) } else { value }
@@ -345,11 +349,18 @@ fn changed_topics(readings: &Readings) -> impl Iterator<Item = &String> {
 }
 
 fn explain_parked_totals(readings: &Readings, parked: &ParkedStatus) -> Explanation {
-    let events = counted(parked.events, "event");
+    let events = counted(parked.complete(), "event");
     let keys = counted(parked.keys, "key");
     let bytes = show_bytes(parked.bytes as f64);
-    let are = if parked.events == 1 { "is" } else { "are" };
-    explain_rejection(readings, format!("{events} with {keys} {are} parked ({bytes})"))
+    let headline = match parked.incomplete() {
+        0 if parked.events == 1 => format!("{events} with {keys} is parked ({bytes})"),
+        0 => format!("{events} with {keys} are parked ({bytes})"),
+        count => {
+            let incomplete = counted(count, "incomplete event");
+            format!("{events} and {incomplete} with {keys} are parked ({bytes})")
+        }
+    };
+    explain_rejection(readings, headline)
 }
 
 fn explain_parking_limits(readings: &Readings) -> Explanation {

@@ -1,9 +1,9 @@
 //! Defines the alert metrics of the outbox and schedule tables: their backlog, gaps and audit.
 
 use super::relation::{EVENTS_DELAYED, Relation};
+use super::relay::zero_after_handover;
 use super::{Gauge, MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::store::TableGap;
 use crate::primitives::advice::{AUDIT, CHECK};
 use crate::relay::status::state::ReportedFailure;
 use crate::service::status::held_tables::held_tables;
@@ -81,25 +81,19 @@ pub(super) const PUBLICATION_GAP: MetricDefinition = MetricDefinition {
 
 pub(super) const TABLE_GAPS: MetricDefinition = MetricDefinition {
     value: |readings| count_with_held_tables(readings, &RankedGaps::all(&readings.sample()?.gaps)),
-    value_for_rules: measured_value,
+    value_for_rules: zero_after_handover,
     symptom: no_symptom,
     relation: Relation::new(&[Kind::MissingColumn, Kind::Gap, Kind::Backfill], EVENTS_DELAYED),
     gauge: Some(Gauge::for_postgres("Gaps that wait for a backfill or an operator")),
 };
 
 /// Counts the gaps that the relay cannot repair without an operator.
-///
-/// A standby has no value while a table is unpublished. The active instance pages for that, and the
-/// standby has no alert for the publication that would hold this one back.
 pub(super) const MANUAL_TABLE_GAPS: MetricDefinition = MetricDefinition {
     value: |readings| {
         let gaps = &readings.sample()?.gaps;
-        if readings.relay.ownership.is_standby() && gaps.iter().any(TableGap::is_unpublished) {
-            return None;
-        }
         count_with_held_tables(readings, &RankedGaps::needing_operator(gaps))
     },
-    value_for_rules: measured_value,
+    value_for_rules: zero_after_handover,
     symptom: no_symptom,
     relation: Relation::new(&[Kind::MissingColumn, Kind::Gap], EVENTS_DELAYED),
     gauge: Some(Gauge::for_postgres("Gaps that need an operator")),
@@ -165,7 +159,12 @@ pub(super) const SCHEDULE_ERRORS: MetricDefinition = MetricDefinition {
 
 /// Counts `gaps`, and each held table that is not among them. A hold thus fires the same alert
 /// whether its events are parked or remain in their table.
+///
+/// A standby has no value, because it does not know the parked events.
 fn count_with_held_tables(readings: &Readings, gaps: &RankedGaps<'_>) -> Option<f64> {
+    if readings.relay.ownership.is_standby() {
+        return None;
+    }
     let held = held_tables(&readings.relay, readings.sample()?);
     let others = held.iter().filter(|table| !table.is_gap).count();
     Some(gaps.count() as f64 + others as f64)

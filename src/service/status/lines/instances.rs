@@ -45,10 +45,12 @@ fn active_line(status: &StatusSnapshot) -> StatusLine {
 
 fn count_waiting(active: &ActiveStatus) -> String {
     let at_least = if active.window_at_limit { "at least " } else { "" };
+    let has_incomplete = active.parked.incomplete() > 0;
+    let besides = if has_incomplete { ", besides the incomplete ones" } else { "" };
     match active.undelivered_events {
         None => "its version does not report how many events wait in all".to_owned(),
-        Some(0) => "no events wait".to_owned(),
-        Some(events) => format!("{at_least}{} waiting in all", counted(events, "event")),
+        Some(0) => format!("no events wait{besides}"),
+        Some(events) => format!("{at_least}{} waiting in all{besides}", counted(events, "event")),
     }
 }
 
@@ -56,9 +58,12 @@ fn count_parked(parked: &ParkedStatus) -> String {
     // An obstacle's `events` are held or parked, and its `parked` counts only the latter.
     let held = parked.obstacles.iter().map(|it| it.events.saturating_sub(it.parked)).sum();
     let mut counts = Vec::new();
-    for (count, noun) in
-        [(parked.events, "parked event"), (held, "held event"), (parked.dead, "dead event")]
-    {
+    for (count, noun) in [
+        (parked.complete(), "parked event"),
+        (parked.incomplete(), "incomplete event"),
+        (held, "held event"),
+        (parked.dead, "dead event"),
+    ] {
         if count > 0 {
             counts.push(counted(count, noun));
         }

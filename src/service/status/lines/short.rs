@@ -178,8 +178,11 @@ fn waiting_line(status: &StatusSnapshot) -> StatusLine {
         }
         parts.push(text);
     }
-    if relay.parked.events > 0 {
-        parts.push(counted(relay.parked.events, "parked event"));
+    if relay.parked.complete() > 0 {
+        parts.push(counted(relay.parked.complete(), "parked event"));
+    }
+    if relay.parked.incomplete() > 0 {
+        parts.push(counted(relay.parked.incomplete(), "incomplete event"));
     }
 
     let text = if !parts.is_empty() {

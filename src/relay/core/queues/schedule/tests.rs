@@ -90,7 +90,7 @@ impl CatchUp {
             };
             let first = place(key, 0);
             let id = QueueId::new(sink, Some(key), first);
-            StoredQueue { id, first, event_count: EVENTS_PER_KEY, cause }
+            StoredQueue { id, first, event_count: EVENTS_PER_KEY, cause, whole_table: None }
         };
         let now = Instant::now();
         let capacity = LoadCapacity::for_window(WINDOW_EVENTS, WINDOW_BYTES);

@@ -30,7 +30,7 @@ export function pageWithoutAnswer(error, last) {
     now, headline: { state: "unknown", tone: "bad", text: problem.cause, since }, attention: [problem], gaps_beyond_attention: null,
     token_fix: null,
     active: null, backfill: null, shards: null, room: null, check: { is_running: false, at: null, findings: [] },
-    undelivered_events: null, dead_events: 0, more_parked: 0, window_at_limit: false,
+    undelivered_events: null, dead_events: 0, incomplete_events: 0, more_parked: 0, window_at_limit: false,
     alerts: [], instances: [], lines: [], sinks: [], paused: [], traffic: [], parked: [], events: [], happened: [],
   };
 }

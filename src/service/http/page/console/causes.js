@@ -57,7 +57,11 @@ function groupPanel(key, causes, page) {
   }));
 
   const events = sum(causes.map((cause) => cause.events));
-  const title = `${counted(events, "event")} ${events === 1 ? "waits" : "wait"}${describeReason(first, sharesReason)}`;
+  const incomplete = sum(causes.map((cause) => cause.incomplete ?? 0));
+  const counts = [];
+  if (incomplete) counts.push(counted(incomplete, "incomplete event"));
+  if (!incomplete || events > incomplete) counts.push(counted(events - incomplete, "event"));
+  const title = `${counts.join(" and ")} ${events === 1 ? "waits" : "wait"}${describeReason(first, sharesReason)}`;
   const source = hasOwnError && first.sink ? note(...prose(`Sink \`${first.sink}\` reports this error.`)) : null;
   const retryAll = rows.length > 1 ? retryButton("all-retry", "Retry all…", causes) : null;
   return make("div", { class: "panel cause", "data-key": key },

@@ -92,13 +92,15 @@ function describeWaiting(page) {
   const isElsewhere = isStandby(page);
   const place = isElsewhere ? "on the active instance" : "in the relay";
   if (count === null) return isElsewhere ? [["Waiting events unknown"], "see the active instance"] : null;
-  if (!count) return [["No events waiting"], place];
+  const incomplete = page.incomplete_events ? `${page.incomplete_events.toLocaleString("en")} incomplete` : null;
+  if (!count && !incomplete) return [["No events waiting"], place];
 
   const parkedSince = page.parked.flatMap((cause) => cause.destinations.map((destination) => destination.since));
   const times = [...sinkTotals(page).map((total) => total.oldest), ...parkedSince].filter((time) => time !== null);
   const age = Math.max(...times.map((time) => secondsBetween(time, page.now)));
   const warning = page.parked.some(isFailing) ? mark("warning") : null;
-  const events = `${waitingCount(count, page)} event${count === 1 ? "" : "s"} waiting`;
+  const waiting = count ? `${waitingCount(count, page)} event${count === 1 ? "" : "s"} waiting` : null;
+  const events = [waiting, incomplete].filter(Boolean).join(", ");
   // A standby knows the age of only some of the events.
   return [[warning, events], times.length && !isElsewhere ? `the oldest for ${duration(age)}` : place];
 }

@@ -27,6 +27,7 @@
  * @property {ParkedCause[]} parked
  * @property {number} more_parked
  * @property {number} dead_events
+ * @property {number} incomplete_events They are not among the `undelivered_events`.
  * @property {string | null} gaps_beyond_attention
  * @property {Alert[]} alerts
  * @property {{rows_done: number, rows_total: number | null} | null} backfill
@@ -173,6 +174,7 @@
  * @property {string} text
  * @property {string} reason
  * @property {number} events
+ * @property {number} incomplete How many of the `events` lack their ID or payload.
  * @property {number | null} attention
  * @property {boolean} waits_for_sink
  * @property {string} event
