@@ -26,7 +26,7 @@ pub struct ParkedEventSummary {
     /// The values that form the ordering key, joined with `/`. It is `None` for an event without a
     /// key, and under the table-wide key.
     pub key: Option<String>,
-    #[serde(default, skip_serializing)]
+    /// Whether the event holds back its whole table.
     pub has_table_wide_key: bool,
     pub event_type: Option<String>,
     /// The database schema of `table`.

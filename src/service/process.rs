@@ -494,7 +494,7 @@ fn require_same_publication(running: &Config, next: &Config) -> Result<(), Failu
     );
     Err(Failure::fixable(message).fix(format!(
         "set it back to `{old}`; or, to switch, run `{INIT} --url ADMIN` with `{new}` in the file, \
-         then `{WAIT}` with `{old}` in it, and then restart the relay with `{new}`; to undo an \
+         then `{WAIT}` with `{old}` in it, and then restart pgoutbox with `{new}`; to undo an \
          earlier switch, only restart it"
     )))
 }

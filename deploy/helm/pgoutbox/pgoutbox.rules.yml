@@ -168,7 +168,7 @@ groups:
           runbook_url: docs/runbooks/window-full.md
       - alert: PgoutboxNothingDelivered
         expr: |
-          (pgoutbox_window_events + pgoutbox_parked_events or pgoutbox_window_events)
+          (pgoutbox_window_events + (pgoutbox_parked_events + pgoutbox_incomplete_events or pgoutbox_parked_events) or pgoutbox_window_events)
           - (sum without (sink) (pgoutbox_paused_events) or 0 * pgoutbox_window_events) > 0
           and on (namespace, job, instance, relay, shard)
           sum by (namespace, job, instance, relay, shard) (increase(pgoutbox_events_delivered_total[2m])) == 0

@@ -32,8 +32,10 @@ pub(super) fn held_tables(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Held
 
     let mut tables = Vec::from_iter(in_gaps);
     for table in in_obstacles.chain(in_lists) {
+        let origin = &table.failure.origin;
         let is_same = |known: &HeldTable| {
-            known.name == table.name || known.failure.is_same_as(&table.failure)
+            let has_same_column = origin.held_column().is_some() && known.failure.origin == *origin;
+            known.name == table.name || has_same_column
         };
         if !tables.iter().any(is_same) {
             tables.push(table);

@@ -84,7 +84,7 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
     assert_eq!((&*column.name, column.value.as_deref()), ("type", Some("Placed")));
     // Replace the only value that differs between runs.
     row.summary.parked_at = Timestamp::from_micros(0);
-    insta::assert_snapshot!(serde_json::to_string(&row.summary).unwrap(), @r#"{"id":"e-0/1:0","fate":"parked","sink":"events","destination":"refund","key":"order/1","event_type":"Placed","schema":"public","table":"outbox","commit_lsn":"0/1","ordinal":0,"committed_at":"2026-11-30T09:05:00.000251Z","code":"29","reason":"topic `refund`: not authorized","fix":"allow it","attempts":3,"first_tried_at":"1970-01-01T00:00:00.000007Z","last_tried_at":"2026-11-30T09:05:00.000252Z","parked_at":"1970-01-01T00:00:00.000000Z","skipped_at":null,"skipped_by":null,"skip_reason":null,"erased":false,"bytes":296}"#);
+    insta::assert_snapshot!(serde_json::to_string(&row.summary).unwrap(), @r#"{"id":"e-0/1:0","fate":"parked","sink":"events","destination":"refund","key":"order/1","has_table_wide_key":false,"event_type":"Placed","schema":"public","table":"outbox","commit_lsn":"0/1","ordinal":0,"committed_at":"2026-11-30T09:05:00.000251Z","code":"29","reason":"topic `refund`: not authorized","fix":"allow it","attempts":3,"first_tried_at":"1970-01-01T00:00:00.000007Z","last_tried_at":"2026-11-30T09:05:00.000252Z","parked_at":"1970-01-01T00:00:00.000000Z","skipped_at":null,"skipped_by":null,"skip_reason":null,"erased":false,"bytes":296}"#);
 }
 
 async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server) {

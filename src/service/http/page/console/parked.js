@@ -188,8 +188,9 @@ function keyRow({ key, queue, events, first }, openEvents) {
     load();
   };
   const summary = [counted(events, "event"), first.event_type, destinationLabel(first.destination), `since ${dateAndTime(first.committed_at)}`];
+  const keyLabel = key === null ? "No key" : make("span", {}, "Key ", exactKey(key));
   const row = make("div", { class: "key", "data-key": `key ${queue}` },
-    button("open", key === null ? "No key" : make("span", {}, "Key ", exactKey(key)), toggle, { "aria-expanded": String(isOpen) }), " ",
+    button("open", first.has_table_wide_key ? `Whole table ${first.schema}.${first.table}` : keyLabel, toggle, { "aria-expanded": String(isOpen) }), " ",
     make("span", { class: "note" }, summary.filter(Boolean).join(" · ")));
   if (isOpen && openKey && openEvents) {
     row.append(...openEvents.events.map(eventRow), pager("events", openKey.cursors, openEvents.next));

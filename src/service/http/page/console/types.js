@@ -201,6 +201,7 @@
  * @property {string | null} sink
  * @property {string} id
  * @property {string | null} key
+ * @property {boolean} has_table_wide_key
  * @property {string} fate
  * @property {string | null} event_type
  * @property {string} schema
