@@ -136,6 +136,15 @@ async fn wait_for_hold(relay: &mut Relay, table: &str, severity: &str) -> String
     find(&relay.wait_status("the hold", |status| find(status).is_some()).await).unwrap()
 }
 
+/// Returns what `pgoutbox trace` reports about the event `id` of `table`.
+fn trace_event(settings: &Settings, table: &str, id: &str) -> Value {
+    let arguments = [id, "--table", table, "--json"];
+    let output = tokio::task::block_in_place(|| Relay::command(settings, "trace", &arguments));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let trace: Value = serde_json::from_slice(&output.stdout).expect(&errors);
+    trace["events"][0].clone()
+}
+
 async fn a_streamed_tenant_without_a_header_column_waits_alone(server: Server) {
     assert_tenant_waits_alone(server, "wal").await;
 }
@@ -276,6 +285,8 @@ async fn assert_restart_serves_other_tenants(server: Server, mode: &str) {
     tenants.deliver(&relay, "h3").await;
     assert_eq!(first_deliveries(&relay, 'h'), ["h1", "h2", "h3"]);
     assert_eq!(['b', 'i', 'p'].map(|tenant| printed_ids(&relay, tenant)).concat(), [""; 0]);
+    let traced = trace_event(&tenants.settings, "public.tenant_p", "p1");
+    assert_eq!(traced["has_row"], true, "{traced}");
     let errors = check(&tenants.settings).await.findings("error").concat();
     for table in ["tenant_b", "tenant_i", "tenant_p"] {
         assert!(errors.contains(table), "{errors}");
@@ -383,6 +394,9 @@ async fn two_incomplete_tenants_are_counted_apart_and_each_get_a_skip_command(se
     }
     let listed = run_parked_ok(&tenants.settings, &["list"]);
     assert_eq!(listed.matches("key (whole table)").count(), 2, "{listed}");
+    let traced = trace_event(&tenants.settings, "public.tenant_p", "1");
+    assert_eq!(traced["state"], "parked", "{traced}");
+    assert_eq!(traced["has_row"], true, "{traced}");
 
     for tenant in ['p', 'q'] {
         tenants.run(&format!("ALTER TABLE tenant_{tenant} ADD payload jsonb DEFAULT '{{}}'")).await;
