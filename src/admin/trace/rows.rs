@@ -10,7 +10,7 @@ use tokio_postgres::SimpleQueryRow;
 
 use super::{MAX_ROWS, TraceSelection};
 use crate::config::{Config, PostgresConfig};
-use crate::outbox::time_micros;
+use crate::outbox::{Role, RoleSource, time_micros};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::resend::{ResendFilter, ResendTable};
 use crate::postgres::replication::quote::literal;
@@ -107,14 +107,7 @@ pub(super) async fn find(
                         format!("WHERE {}", table.id_in_sql(std::slice::from_ref(id))),
                     )
                 };
-                // A table is searched only if the role may read it, and it has the columns of an
-                // outbox.
-                catalog
-                    .tables
-                    .values()
-                    .filter(|it| it.may_select() && it.check_shape().is_ok())
-                    .map(query)
-                    .collect()
+                catalog.tables.values().filter(|it| is_searchable_by_id(it)).map(query).collect()
             }
             TraceSelection::Key(key) => {
                 let filter = ResendFilter {
@@ -152,6 +145,16 @@ pub(super) async fn find(
         }
     }
     Ok(found)
+}
+
+/// Whether the role may read `table`, and it has the columns of an outbox. The payload may be
+/// missing, because the search does not read it.
+fn is_searchable_by_id(table: &Table) -> bool {
+    let lacks_payload = *table.shape.role(Role::Payload) == RoleSource::Missing;
+    let has_id = matches!(table.shape.role(Role::Id), RoleSource::Column(_));
+    let can_assign_rows = table.shard_key.as_ref().is_none_or(Result::is_ok);
+    let is_usable = table.check_shape().is_ok() || (lacks_payload && has_id && can_assign_rows);
+    table.may_select() && is_usable
 }
 
 /// Reads the newest rows that match `condition`, a whole `WHERE` clause, and returns them oldest
