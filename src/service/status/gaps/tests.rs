@@ -7,7 +7,7 @@ use super::*;
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{PublicationGap, RelayStatus, State};
+use crate::relay::status::state::{PublicationGap, RelayStatus, ReportedFailure, State};
 use crate::report::lag::LagReport;
 use crate::service::status::{Headline, Status, StatusSnapshot, Tone, status_lines};
 
@@ -86,6 +86,31 @@ fn the_headline_of_a_ready_relay_names_the_gap() {
                 (tone, fix.or(Some("no action is needed")))
             );
         }
+    }
+}
+
+#[test]
+fn the_fix_of_an_unpublished_table_does_not_name_another_table() {
+    const INIT: &str = "`pgoutbox init --url ADMIN`";
+    const ALTER: &str = "`ALTER PUBLICATION …`";
+    let unpublished = |table, rows| {
+        let error = "the publication does not cover it";
+        let failure = Some(ReportedFailure::new(error, Some(INIT.to_owned())));
+        TableGap { failure, ..gap(table, Some(rows), Some(INIT)) }
+    };
+
+    for (reason, expected_fix) in [
+        ("table `a.small` is not in publication `p`", INIT),
+        ("table `a.large` is not in publication `p`", ALTER),
+        ("table `a.child` inherits from `a.large` but is not in publication `p`", ALTER),
+        ("publication `p` does not publish inserts", ALTER),
+    ] {
+        let mut status = streaming(vec![unpublished("a.small", 1), unpublished("a.large", 150)]);
+        status.relay.publication_gap =
+            Some(PublicationGap { reason: reason.to_owned(), fix: Some(ALTER.to_owned()) });
+        let problems = status.diagnosed().problems;
+        let problem = problems.iter().find(|it| it.cause.starts_with("table `a.large` has a gap"));
+        assert_eq!(problem.unwrap().fix, expected_fix, "{reason}");
     }
 }
 
