@@ -538,7 +538,12 @@ fn most_urgent_gap(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem>
     };
     let problem = Problem::new(Kind::Gap, severity, cause, effect).stating(gap.failure.clone());
     // One incident gets one fix. Repairing the publication also lets the relay backfill the table.
-    let publication_fix = relay.publication_gap.as_ref().and_then(|it| it.fix.as_ref());
+    // A repair of another table does not.
+    let table = format!("`{}`", gap.table.as_deref().unwrap_or_default());
+    let is_about_other_table =
+        |reason: &str| reason.starts_with("table `") && !reason.contains(&table);
+    let omission = relay.publication_gap.as_ref().filter(|it| !is_about_other_table(&it.reason));
+    let publication_fix = omission.and_then(|it| it.fix.as_ref());
     let fix = match publication_fix {
         Some(fix) if gap.is_unpublished() => fix.clone(),
         _ => gap.fix.clone().unwrap_or(NO_ACTION.to_owned()),
