@@ -36,7 +36,6 @@ impl ParkedCheck {
         pauses: &Pauses,
     ) -> Result<Option<String>, Failure> {
         let Some(first) = groups.first() else { return Ok(None) };
-        let count: u64 = groups.iter().map(|group| group.events).sum();
         // With a WAL budget, the relay parks events during a broker outage so that the slot can
         // advance. They are delivered when the outage ends, so keep waiting for them.
         let parks_during_outage =
@@ -68,11 +67,37 @@ impl ParkedCheck {
             let is_parked_for_outage = group.is_transient && parks_during_outage;
             let may_follow_resolved_hold = group.is_untried && self.has_seen_resolved_hold;
             if !is_parked_for_outage && !may_follow_resolved_hold {
+                let count = count_events_like(group, groups);
                 return Err(undeliverable(count, &group.first_id, group.reason.as_deref()));
             }
         }
 
-        let events = counted(count, "parked event");
+        let events = counted(count_events_like(first, groups), "parked event");
         Ok(Some(format!("{events} not delivered yet, starting with `{}`", first.first_id)))
+    }
+}
+
+/// Counts the incomplete events of `groups` if `group` is incomplete, and otherwise the rest. An
+/// incomplete event's backfilled row may be parked too, so a total would count it twice.
+fn count_events_like(group: &UndeliveredSummary, groups: &[UndeliveredSummary]) -> u64 {
+    groups.iter().filter(|it| it.is_incomplete == group.is_incomplete).map(|it| it.events).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn group(events: u64, is_incomplete: bool) -> UndeliveredSummary {
+        let fields = serde_json::json!({
+            "events": events, "first_id": "1", "is_incomplete": is_incomplete,
+            "is_transient": false, "is_untried": false, "may_be_paused": false,
+        });
+        serde_json::from_value(fields).unwrap()
+    }
+
+    #[test]
+    fn incomplete_events_are_not_added_to_other_parked_events() {
+        let groups = [group(50, true), group(1, false), group(319, false)];
+        assert_eq!(groups.each_ref().map(|it| count_events_like(it, &groups)), [50, 320, 320]);
     }
 }

@@ -17,7 +17,8 @@ use crate::relay::pause::PAUSED_CODE;
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
 /// Selects the result of [`undelivered_before`], where `$2` is its argument `time`, `$3` the
-/// transaction ID `xmax`, `$4` the codes of column holds, and `$5` the code `paused`.
+/// transaction ID `xmax`, `$4` the codes of column holds, `$5` the code `paused`, and `$6` the code
+/// `incomplete_row`.
 ///
 /// - `class` is the kind of the event's last failure, or NULL if the event only waits behind
 ///   another. `rtrim` removes the count of rejections that may follow it.
@@ -33,17 +34,18 @@ WITH undelivered AS (
            fate = 'parked' AND coalesce(rtrim(class, ' 0123456789'), 'transient') = 'transient' AS is_transient,
            fate = 'parked' AND class IS NULL AS is_untried,
            fate IN ('parked', 'halted') AND (class IS NULL OR code = $5) IS TRUE AS may_be_paused,
+           (code = $6 AND cardinality(key) = 0) IS TRUE AS is_incomplete,
            CASE WHEN fate = 'parked' AND code = ANY ($4::text[])
                 THEN jsonb_build_object('schema', table_schema, 'table', table_name, 'names', column_names, 'types', column_types)
            END AS held_columns
     FROM pgoutbox.parked
     WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
 ), oldest AS (
-    SELECT DISTINCT ON (is_transient, is_untried, may_be_paused, held_columns)
-           *, count(*) OVER (PARTITION BY is_transient, is_untried, may_be_paused, held_columns) AS events
-    FROM undelivered ORDER BY is_transient, is_untried, may_be_paused, held_columns, commit_lsn, ordinal
+    SELECT DISTINCT ON (is_transient, is_untried, may_be_paused, is_incomplete, held_columns)
+           *, count(*) OVER (PARTITION BY is_transient, is_untried, may_be_paused, is_incomplete, held_columns) AS events
+    FROM undelivered ORDER BY is_transient, is_untried, may_be_paused, is_incomplete, held_columns, commit_lsn, ordinal
 )
-SELECT events, id AS first_id, reason, is_transient, is_untried, may_be_paused, held_columns FROM oldest ORDER BY is_transient, commit_lsn, ordinal";
+SELECT events, id AS first_id, reason, is_transient, is_untried, may_be_paused, is_incomplete, held_columns FROM oldest ORDER BY is_transient, commit_lsn, ordinal";
 
 /// Stored events that are undelivered for the same kind of reason.
 #[derive(Debug, Deserialize)]
@@ -61,6 +63,8 @@ pub struct UndeliveredSummary {
     /// Whether a paused sink may be why the events wait. Either they were stored because of a
     /// pause, or they wait behind an earlier event, which may itself wait for a pause.
     pub may_be_paused: bool,
+    /// Whether the events were parked without an ID or payload.
+    pub is_incomplete: bool,
     /// The events' columns, if they were parked under a column hold.
     held_columns: Option<StoredColumns>,
 }
@@ -155,7 +159,14 @@ pub async fn undelivered_before(
         .read(
             ERROR_CONTEXT,
             UNDELIVERED_SQL,
-            &[&slot, &time.to_string(), &xmax.cast_signed(), &hold_codes, &PAUSED_CODE],
+            &[
+                &slot,
+                &time.to_string(),
+                &xmax.cast_signed(),
+                &hold_codes,
+                &PAUSED_CODE,
+                &INCOMPLETE_ROW_CODE,
+            ],
         )
         .await?;
     for summary in &mut summaries {
