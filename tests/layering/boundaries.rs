@@ -1,25 +1,21 @@
-//! Checks that each layer of `src` is free of what the architecture forbids there, such as a clock
+//! Checks that each layer is free of what the architecture forbids there, such as a clock
 //! in the core.
 //!
 //! A *rule* is a function that takes a tokenized source file and returns a message for each
 //! violation. A *pattern* is a sequence of tokens, separated by spaces.
 
 use super::assert_no_violations;
-use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within};
+use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within, library_of};
 
-/// Crates, and the only modules that may use them.
-const CRATE_OWNERS: [(&str, &[&str]); 19] = [
+/// Third-party crates, and the only modules that may use them. One that is reserved for whole
+/// crates of ours needs no entry, because only their manifests list it.
+const CRATE_OWNERS: [(&str, &[&str]); 14] = [
     ("apache_avro", &["schema/avro"]),
     ("jsonschema", &["schema/json", "config/json_schema"]),
     ("opentelemetry", &["net/otlp"]),
     ("opentelemetry_otlp", &["net/otlp"]),
-    ("async_nats", &["sink/nats"]),
-    ("lapin", &["sink/rabbitmq"]),
-    ("rdkafka", &["sink/kafka"]),
     ("prometheus", &["primitives/metrics", "service/status", "service/http"]),
-    ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
-    ("clap", &["cli"]),
     ("reqwest", &["net/http_client", "net/aws/connector", "sink/http", "sink/amazon/transport"]),
     ("aws_config", &["net/aws"]),
     ("aws_credential_types", &["net/aws"]),
@@ -81,7 +77,8 @@ fn postgres_names(source: &Source) -> Vec<String> {
 /// Reports async code, clocks, I/O and unseeded randomness. `Now::read` is the relay's own function
 /// for reading the clocks.
 fn nondeterminism(source: &Source) -> Vec<String> {
-    let io = ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "crate/net"];
+    let io =
+        ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "pgoutbox/net"];
     let seeded = ["rand/RngExt", "rand/SeedableRng", "rand/rngs/SmallRng"];
     [
         find_patterns(
@@ -114,10 +111,10 @@ fn database_access(source: &Source) -> Vec<String> {
         find_patterns(source, &["SqlSession"]),
         find_paths(
             source,
-            &["crate/postgres/client"],
+            &["pgoutbox/postgres/client"],
             // The connection settings and this SQLSTATE constant are allowed, because neither
             // accesses the database.
-            &["crate/postgres/client/Settings", "crate/postgres/client/CANNOT_CONNECT_NOW"],
+            &["pgoutbox/postgres/client/Settings", "pgoutbox/postgres/client/CANNOT_CONNECT_NOW"],
         ),
     ]
     .concat()
@@ -136,6 +133,20 @@ fn foreign_crates(source: &Source) -> Vec<String> {
     let is_owner = |owners: &[&str]| owners.iter().any(|owner| is_within(&source.path, owner));
     let foreign = CRATE_OWNERS.iter().filter(|(_, owners)| !is_owner(owners));
     find_paths(source, &foreign.map(|(name, _)| *name).collect::<Vec<_>>(), &[])
+}
+
+/// Reports imports of `tracing`'s own logging macros, and calls of them that name no target.
+fn default_log_targets(source: &Source) -> Vec<String> {
+    // A glob imports the macros too.
+    let banned = ["error", "warn", "info", "debug", "trace", "event", "enabled", "*"];
+    let is_banned = |path: &str| {
+        let path = path.trim_start_matches("pgoutbox/primitives/log/");
+        path.strip_prefix("tracing/").is_some_and(|name| banned.contains(&name))
+    };
+    let mut found = source.paths();
+    found.retain(|(index, path)| is_banned(path) && !source.matches(index + 1, "! ( target :"));
+    let advice = "log with the macros of `pgoutbox_primitives::log`";
+    found.iter().map(|(index, _)| source.violation(*index, advice)).collect()
 }
 
 /// Asserts that `rule` rejects each of the `examples` and accepts the production code of `module`.
@@ -189,32 +200,33 @@ fn the_relay_is_independent_of_postgresql() {
     enforce(
         "relay",
         postgres_names,
-        &["Lsn::ZERO", "event.commit_lsn", "&SqlSession", "use crate::postgres;"],
+        &["Lsn::ZERO", "event.commit_lsn", "&SqlSession", "config.source.postgres()"],
     );
 }
 
 #[test]
 fn cassandra_and_the_checks_of_sinks_use_nothing_of_postgresql() {
     let rule = |source: &Source| {
-        [find_paths(source, &["crate/postgres"], &[]), find_patterns(source, &["PostgresConfig"])]
-            .concat()
+        [
+            find_paths(source, &["pgoutbox/postgres"], &[]),
+            find_patterns(source, &["PostgresConfig"]),
+        ]
+        .concat()
     };
     // These are the modules of `pgoutbox check` that examine sinks, and so apply to every backend.
     let checks = ["sinks", "kafka", "rabbitmq", "key_order", "cloudevents", "checked_sink"]
         .map(|name| format!("admin/check/{name}"));
-    for module in checks.iter().map(String::as_str).chain(["cassandra", "admin/cassandra"]) {
-        enforce(
-            module,
-            rule,
-            &["use crate::postgres::preflight::Context;", "&Config<PostgresConfig>"],
-        );
+    let examples = [
+        "use pgoutbox_postgres::preflight::Context;",
+        "use pgoutbox_postgres_store as store;",
+        "&Config<PostgresConfig>",
+    ];
+    for module in checks.iter().map(String::as_str).chain(["admin/cassandra"]) {
+        enforce(module, rule, &examples);
     }
-}
-
-#[test]
-fn no_background_job_uses_a_source() {
-    let rule = |source: &Source| find_paths(source, &["crate/postgres/source"], &[]);
-    enforce("postgres/jobs", rule, &["use crate::postgres::source::poll;"]);
+    // This crate cannot name those of PostgreSQL, but it can name their settings.
+    let settings = |source: &Source| find_patterns(source, &["PostgresConfig"]);
+    enforce("cassandra", settings, &["&Config<PostgresConfig>"]);
 }
 
 #[test]
@@ -226,6 +238,7 @@ fn the_core_is_synchronous_and_deterministic() {
         "at.unwrap_or_else(Timestamp::now)",
         "start.elapsed()",
         "use std::{fmt, fs};",
+        "use pgoutbox_net::http_client;",
         "println!()",
         "use tokio::time::{Instant, sleep};",
         "rand::rng()",
@@ -283,8 +296,9 @@ fn the_cli_has_no_sql_and_no_session() {
         "f(\"\\\nSELECT 1\")",
         "include_str!(\"a.sql\")",
         "&SqlSession",
-        "use crate::postgres::client::{Settings, connect};",
-        "use crate::postgres::client::{self};",
+        "use pgoutbox_postgres_client::{Settings, connect};",
+        "use pgoutbox_postgres_client::{self};",
+        "use pgoutbox_postgres_client as client;",
     ];
     enforce("cli", database_access, &examples);
 }
@@ -294,11 +308,33 @@ fn admin_neither_prints_nor_prompts() {
     enforce("admin", console_access, &["eprintln!()", "write!(io::stdout())", "stdin().lines()"]);
 }
 
+/// By default `tracing` takes a target from the crate's name, as in `pgoutbox_relay::core`, which
+/// the operators' filters would miss. The binary is named `pgoutbox`, so its targets are right.
+#[test]
+fn a_library_logs_with_stable_targets() {
+    let example = |text| default_log_targets(&Source::new("relay", text));
+    for text in [
+        "use tracing::{Level, warn};",
+        "use tracing::*;",
+        "tracing::info!(target = %name)",
+        "tracing::enabled!(Level::DEBUG)",
+        "pgoutbox_primitives::log::tracing::error!()",
+    ] {
+        assert_eq!(example(text).len(), 1, "{text}");
+    }
+    assert_no_violations(&example(r#"use tracing::Level; tracing::warn!(target: "rdkafka")"#));
+
+    let sources = PRODUCTION_SOURCES
+        .iter()
+        .filter(|source| library_of(&source.path).is_some() && source.path != "primitives/log");
+    assert_no_violations(&sources.flat_map(default_log_targets).collect::<Vec<_>>());
+}
+
 #[test]
 fn a_crate_is_used_only_by_its_owners() {
-    let example = |path| foreign_crates(&Source::new(path, "use rdkafka::Client;"));
+    let example = |path| foreign_crates(&Source::new(path, "use reqwest::Client;"));
     // A module whose name merely starts like the owner's is not within the owner.
-    assert_eq!(example("sink/kafka_two"), ["sink/kafka_two.rs:1: rdkafka::Client"]);
-    assert_no_violations(&example("sink/kafka/send"));
+    assert_eq!(example("net/http_client_two"), ["net/http_client_two.rs:1: reqwest::Client"]);
+    assert_no_violations(&example("net/http_client/clients"));
     assert_no_violations(&ALL_SOURCES.iter().flat_map(foreign_crates).collect::<Vec<_>>());
 }

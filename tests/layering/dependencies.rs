@@ -1,44 +1,14 @@
-//! Checks that the modules of `src` depend on each other in one direction only.
+//! Checks that the modules of a crate depend on each other in one direction only.
 //!
 //! A module may use itself and those that its parent declares before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::assert_no_violations;
-use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within};
+use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within, library_of};
 
-/// The top-level modules, from the lowest layer to the highest.
-const FOLDERS: [&str; 14] = [
-    "primitives",
-    "schema",
-    "config",
-    "net",
-    "outbox",
-    "routing",
-    "sink",
-    "relay",
-    "report",
-    "postgres",
-    "cassandra",
-    "admin",
-    "service",
-    "cli",
-];
-
-/// The modules of `postgres`, from the lowest layer to the highest.
-const POSTGRES_FOLDERS: [&str; 11] = [
-    "client",
-    "replication",
-    "table",
-    "state",
-    "store",
-    "source",
-    "jobs",
-    "preflight",
-    "monitor",
-    "setup",
-    "backend",
-];
+/// The modules of the crate `pgoutbox_postgres`, from the lowest layer to the highest.
+const POSTGRES_FOLDERS: [&str; 4] = ["preflight", "monitor", "setup", "backend"];
 
 /// Each entry is a folder, and those of its files that must not be part of a dependency cycle
 /// within that folder.
@@ -59,29 +29,30 @@ fn modules_of(path: &str) -> Vec<&'static str> {
     ALL_SOURCES.iter().find(|source| source.path == path).unwrap().modules()
 }
 
-/// Returns the first segment of `path` after `prefix`.
-fn child<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
-    path.strip_prefix(prefix)?.split('/').next()
+/// Returns the module directly under the crate `root` that contains `path`. Returns `None` for the
+/// root itself, and for another crate, even one such as `postgres/client` under `postgres`.
+fn child<'a>(path: &'a str, root: &str) -> Option<&'a str> {
+    let relative = path.strip_prefix(root)?.strip_prefix('/')?;
+    relative.split('/').next().filter(|_| library_of(path) == Some(root))
 }
 
-/// Reports the modules under `prefix` that are missing from `order`, or that use a later one.
-/// `prefix` is a folder with a trailing `/`, or is empty for the top level of `src`.
-fn order_violations(prefix: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
+/// Reports the modules of the crate `root` that are missing from `order`, or that use a later one.
+fn order_violations(root: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
     let rank = |module: &str| order.iter().position(|name| *name == module);
     let mut found = Vec::new();
     let may_use = |user: &str, used: &str| match (rank(user), rank(used)) {
         (Some(user_rank), Some(used_rank)) => used_rank <= user_rank,
         _ => false,
     };
-    let absolute = format!("crate/{prefix}");
 
-    for source in sources.iter().filter(|source| !["lib", "main"].contains(&&*source.path)) {
-        let Some(own) = child(&source.path, prefix) else { continue };
+    for source in sources {
+        let Some(own) = child(&source.path, root) else { continue };
         if rank(own).is_none() {
-            found.push(format!("{}.rs: `{own}` is not a layer", source.path));
+            found.push(format!("{}: `{own}` is not a layer", source.file));
         }
         for (token_index, path) in source.paths() {
-            if let Some(used) = child(&path, &absolute)
+            if let Some(path) = path.strip_prefix("pgoutbox/")
+                && let Some(used) = child(path, root)
                 && !may_use(own, used)
             {
                 found.push(source.violation(token_index, &format!("`{own}` uses `{used}`")));
@@ -89,6 +60,13 @@ fn order_violations(prefix: &str, order: &[&str], sources: &[Source]) -> Vec<Str
         }
     }
     found
+}
+
+/// Asserts that each module of the crate `root` uses only those that are declared before it.
+#[track_caller]
+fn enforce_declared_order(root: &str) {
+    assert_eq!(library_of(root), Some(root), "`{root}` is not a crate");
+    assert_no_violations(&order_violations(root, &modules_of(root), &ALL_SOURCES));
 }
 
 /// Describes one dependency cycle within `folder` for each of the `files` that is part of any.
@@ -101,7 +79,7 @@ fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
     // Finds the file that defines a path. Parents sort before their children, so the last match is
     // the innermost.
     let file_of = |(_, path): (usize, String)| {
-        let path = path.strip_prefix("crate/")?.strip_prefix(&prefix)?;
+        let path = path.strip_prefix("pgoutbox/")?.strip_prefix(&prefix)?;
         members.keys().copied().rfind(|file| is_within(path, file))
     };
 
@@ -128,34 +106,22 @@ fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn each_folder_uses_only_earlier_ones() {
-    assert_eq!(modules_of("lib"), FOLDERS);
-    assert_no_violations(&order_violations("", &FOLDERS, &ALL_SOURCES));
-}
-
-#[test]
 fn a_postgres_folder_uses_only_earlier_ones() {
-    let modules = modules_of("postgres");
     // `fuzz` has the entry points of the fuzzers. It is declared last, so it may use every layer.
-    assert_eq!(modules, [&POSTGRES_FOLDERS[..], &["fuzz"]].concat());
-    assert_no_violations(&order_violations("postgres/", &modules, &ALL_SOURCES));
+    assert_eq!(modules_of("postgres"), [&POSTGRES_FOLDERS[..], &["fuzz"]].concat());
+    enforce_declared_order("postgres");
 }
 
-/// Checks the submodules of `postgres::store`, `postgres::source` and `postgres::jobs`.
 #[test]
 fn a_part_of_the_store_a_source_or_a_job_uses_only_earlier_ones() {
-    for folder in ["postgres/store", "postgres/source", "postgres/jobs"] {
-        assert_no_violations(&order_violations(
-            &format!("{folder}/"),
-            &modules_of(folder),
-            &ALL_SOURCES,
-        ));
+    for root in ["postgres/store", "postgres/source", "postgres/jobs"] {
+        enforce_declared_order(root);
     }
 }
 
 #[test]
 fn a_cassandra_module_uses_only_earlier_ones() {
-    assert_no_violations(&order_violations("cassandra/", &modules_of("cassandra"), &ALL_SOURCES));
+    enforce_declared_order("cassandra");
 }
 
 #[test]
@@ -165,10 +131,11 @@ fn the_listed_files_are_in_no_cycle() {
     );
 }
 
-/// Returns the violations of one made-up file, if the layers under `prefix` are `low`, `middle` and
-/// `high`.
-fn violations_in(prefix: &str, path: &str, text: &str) -> Vec<String> {
-    order_violations(prefix, &["low", "middle", "high"], &[Source::new(path, text)])
+/// Returns the violations of one made-up `module` of `pgoutbox_postgres`, if that crate's layers
+/// are `low`, `middle` and `high`.
+fn violations_in(module: &str, text: &str) -> Vec<String> {
+    let source = Source::new(&format!("postgres/{module}"), text);
+    order_violations("postgres", &["low", "middle", "high"], &[source])
 }
 
 #[test]
@@ -182,46 +149,44 @@ fn a_use_of_a_later_module_is_detected() {
         "mod tests {} use super::high;",
     ] {
         assert_eq!(
-            violations_in("", "middle", text),
-            ["middle.rs:1: `middle` uses `high`"],
+            violations_in("middle", text),
+            ["postgres/middle.rs:1: `middle` uses `high`"],
             "{text}"
         );
     }
-    for text in ["\nuse crate::db::high;", "\nuse super::super::{low, high};"] {
-        assert_eq!(
-            violations_in("db/", "db/low/file", text),
-            ["db/low/file.rs:2: `low` uses `high`"]
-        );
+    for text in ["\nuse crate::high;", "\nuse super::super::{low, high};"] {
+        assert_eq!(violations_in("low/file", text), ["postgres/low/file.rs:2: `low` uses `high`"]);
     }
 }
 
 #[test]
 fn an_unlisted_module_is_detected() {
-    assert_eq!(violations_in("", "extra/file", ""), ["extra/file.rs: `extra` is not a layer"]);
+    assert_eq!(violations_in("extra/file", ""), ["postgres/extra/file.rs: `extra` is not a layer"]);
     assert_eq!(
-        violations_in("", "low", "use crate::extra::Thing;"),
-        ["low.rs:1: `low` uses `extra`"]
+        violations_in("low", "use crate::extra::Thing;"),
+        ["postgres/low.rs:1: `low` uses `extra`"]
     );
 }
 
 #[test]
 fn a_module_may_use_itself_and_earlier_ones() {
     // Neither a submodule of `low` that is named `high`, nor a link in a comment, uses that layer.
-    assert_no_violations(&violations_in("", "middle", "use crate::{low::high, middle::part};"));
+    assert_no_violations(&violations_in("middle", "use crate::{low::high, middle::part};"));
     assert_no_violations(&violations_in(
-        "",
         "low",
         "/// [`crate::high`]\npub(crate) mod tests { use super::*; }",
     ));
+    // Which other crates it may use is up to the manifest.
+    assert_no_violations(&violations_in("low", "use pgoutbox_postgres_client::Settings;"));
 }
 
 #[test]
 fn an_indirect_cycle_is_detected() {
     let sources = [
-        Source::new("top/a", "use super::b::B;"),
-        Source::new("top/b", "use crate::top::c;"),
-        Source::new("top/c", "use super::{Other, a};"),
-        Source::new("top/d", "use super::a;"),
+        Source::new("routing/a", "use super::b::B;"),
+        Source::new("routing/b", "use crate::c;"),
+        Source::new("routing/c", "use super::{Other, a};"),
+        Source::new("routing/d", "use super::a;"),
     ];
-    assert_eq!(cycles("top", &["a", "d"], &sources), ["top: a -> b -> c -> a"]);
+    assert_eq!(cycles("routing", &["a", "d"], &sources), ["routing: a -> b -> c -> a"]);
 }

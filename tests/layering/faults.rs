@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use super::assert_no_violations;
+use super::source::workspace;
 
 /// Returns the concatenated text of the Rust files at or under `path`.
 fn rust_text(path: &Path) -> String {
@@ -47,6 +48,9 @@ fn every_fault_is_injected_by_a_test() {
         ["Gh"]
     );
 
-    let text = |path: &str| rust_text(&Path::new(env!("CARGO_MANIFEST_DIR")).join(path));
-    assert_no_violations(&unused_faults(&text("src/primitives/sabotage.rs"), &text("tests")));
+    let text = |path: &str| rust_text(&workspace().join(path));
+    assert_no_violations(&unused_faults(
+        &text("crates/primitives/src/sabotage.rs"),
+        &text("tests"),
+    ));
 }

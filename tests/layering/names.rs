@@ -1,4 +1,5 @@
-//! Checks that type names are unique within a top-level folder of `src`.
+//! Checks that type names are unique within a top-level folder of the tree of modules. That is a
+//! family of crates, such as `pgoutbox_postgres` and all `pgoutbox_postgres_*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,17 +1,25 @@
-//! Splits the files of `src` into tokens, and resolves the Rust paths in them, for the layering
+//! Splits the workspace's files into tokens, and resolves the Rust paths in them, for the layering
 //! tests.
 //!
-//! Comments and whitespace are dropped. Paths are written with `/` instead of `::`, so that they
-//! compare with file names.
+//! Comments and whitespace are dropped. Paths are written with `/` instead of `::`, and all our
+//! crates form one tree of modules under `pgoutbox`, as they do in log targets. So both
+//! `pgoutbox_sink_kafka::pool` and, within that crate, `crate::pool` are
+//! `pgoutbox/sink/kafka/pool`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// Every file under `src`, sorted by path.
+/// The root module of each library under `crates`, such as `sink/kafka`.
+static LIBRARIES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let entries = fs::read_dir(workspace().join("crates")).unwrap();
+    entries.map(|entry| entry.unwrap().file_name().to_str().unwrap().replace('-', "/")).collect()
+});
+
+/// Every module of the libraries and the binary, sorted by path.
 pub static ALL_SOURCES: LazyLock<Vec<Source>> = LazyLock::new(read_all);
 
-/// The files under `src` without their unit tests and test-only modules.
+/// [`ALL_SOURCES`] without the unit tests and test-only modules.
 pub static PRODUCTION_SOURCES: LazyLock<Vec<Source>> =
     LazyLock::new(|| without_tests(&ALL_SOURCES));
 
@@ -24,8 +32,10 @@ pub struct Token {
 
 /// One tokenized source file.
 pub struct Source {
-    /// The file's path relative to `src`, without `.rs`.
+    /// The module's path below `pgoutbox`, such as `sink/kafka/pool`.
     pub path: String,
+    /// The file's name relative to the workspace, for messages.
+    pub file: String,
     pub tokens: Vec<Token>,
 }
 
@@ -41,7 +51,7 @@ impl Source {
             line += token.matches('\n').count();
             text = rest;
         }
-        Self { path: path.to_owned(), tokens }
+        Self { path: path.to_owned(), file: format!("{path}.rs"), tokens }
     }
 
     /// Returns the text of the token at `index`, or an empty string past the end.
@@ -56,7 +66,7 @@ impl Source {
 
     /// Formats a message about the token at `index`, with its file and line.
     pub fn violation(&self, index: usize, what: &str) -> String {
-        format!("{}.rs:{}: {what}", self.path, self.tokens[index].line)
+        format!("{}:{}: {what}", self.file, self.tokens[index].line)
     }
 
     /// The modules that this file declares with `mod name;`, in order.
@@ -70,8 +80,8 @@ impl Source {
             .then(|| self.token_text(index + 1))
     }
 
-    /// Returns every path, such as `std/io` or `crate/sink/Lane`, with its token index. Lists in
-    /// braces, `self` and `super` are resolved.
+    /// Returns every path, such as `std/io` or `pgoutbox/sink/Lane`, with the index of its last
+    /// token. Lists in braces, the names of our crates, `crate`, `self` and `super` are resolved.
     pub fn paths(&self) -> Vec<(usize, String)> {
         let mut paths = Vec::new();
         let mut index = 0;
@@ -83,9 +93,12 @@ impl Source {
                 inline_modules.push((self.token_text(index + 1), self.item_end(index)));
             }
 
-            let starts_path = self.token_text(index + 1) == "::"
-                && self.token_text(index) != "use"
-                && self.token_text(index).starts_with(is_identifier_char);
+            let first = self.token_text(index);
+            let is_qualifier = self.token_text(index + 1) == "::"
+                && first != "use"
+                && first.starts_with(is_identifier_char);
+            // A crate can also be named alone, as in `use pgoutbox_net as net`.
+            let starts_path = is_qualifier || first.starts_with("pgoutbox_");
             if !starts_path {
                 index += 1;
                 continue;
@@ -93,8 +106,8 @@ impl Source {
 
             // A relative path starts at the current module.
             let mut base = Vec::new();
-            if ["self", "super"].contains(&self.token_text(index)) {
-                base.push("crate");
+            if ["self", "super"].contains(&first) {
+                base.push("pgoutbox");
                 base.extend(
                     self.path.split('/').chain(inline_modules.iter().map(|(name, _)| *name)),
                 );
@@ -129,6 +142,13 @@ impl Source {
             "super" => {
                 prefix.pop();
             }
+            "crate" => {
+                prefix.push("pgoutbox");
+                prefix.extend(library_of(&self.path).into_iter().flat_map(|root| root.split('/')));
+            }
+            name if prefix.is_empty() && name.starts_with("pgoutbox_") => {
+                prefix.extend(name.split('_'));
+            }
             name => prefix.push(name),
         }
         if self.token_text(index + 1) == "::" {
@@ -141,20 +161,33 @@ impl Source {
     /// Returns the index of the first token after the item or field that starts at `start`. An item
     /// ends with its own `}`, `;` or `,`, or else just before the closing bracket of whatever
     /// encloses it.
-    fn item_end(&self, start: usize) -> usize {
+    pub fn item_end(&self, start: usize) -> usize {
         let mut depth = 0;
+        let mut terminators = &["}", ";", ","][..];
         for index in start..self.tokens.len() {
             match self.token_text(index) {
                 "{" | "(" | "[" => depth += 1,
                 "}" | ")" | "]" if depth == 0 => return index,
                 "}" | ")" | "]" => depth -= 1,
+                // In the header of these items, a comma only separates generics or bounds.
+                "fn" | "impl" | "struct" | "enum" | "trait" | "type"
+                    if depth == 0 && self.token_text(index + 1) != "(" =>
+                {
+                    terminators = &["}", ";"];
+                }
                 _ => {}
             }
-            if depth == 0 && ["}", ";", ","].contains(&self.token_text(index)) {
+            if depth == 0 && terminators.contains(&self.token_text(index)) {
                 return index + 1;
             }
         }
         self.tokens.len()
+    }
+
+    /// Returns the tokens of the condition, if a `#[cfg(…)]` starts at `index`.
+    fn condition_at(&self, index: usize) -> Option<Vec<&str>> {
+        let rest = self.tokens.iter().skip(index + 4).map(|token| token.text.as_str());
+        self.matches(index, "# [ cfg (").then(|| rest.take_while(|text| *text != "]").collect())
     }
 }
 
@@ -163,34 +196,44 @@ pub fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Removes `#[cfg(test)]` items, and the files of the modules that they declare.
+/// Returns the root module of the library that contains the module `path`, or `None` if that
+/// belongs to the binary.
+pub fn library_of(path: &str) -> Option<&'static str> {
+    let roots = LIBRARIES.iter().map(String::as_str);
+    roots.filter(|root| is_within(path, root)).max_by_key(|root| root.len())
+}
+
 fn without_tests(sources: &[Source]) -> Vec<Source> {
+    without_items(sources, |condition| matches!(condition, ["test", ..] | ["all", "(", "test", ..]))
+}
+
+/// Removes the items for whose `#[cfg(…)]` condition `is_removed` returns true, and the files of
+/// the modules that they declare.
+pub fn without_items(sources: &[Source], is_removed: fn(&[&str]) -> bool) -> Vec<Source> {
     let mut kept = Vec::new();
-    let mut test_modules = Vec::new();
+    let mut removed_modules = Vec::new();
     for source in sources {
         let mut tokens = Vec::new();
         let mut index = 0;
         while let Some(token) = source.tokens.get(index) {
-            if source.matches(index, "# [ cfg ( test )")
-                || source.matches(index, "# [ cfg ( all ( test")
-            {
+            if source.condition_at(index).is_some_and(|condition| is_removed(&condition)) {
                 index = source.item_end(index);
                 // If the item is `mod name;`, these are its last three tokens.
                 if let Some(name) = source.module_at(index - 3) {
-                    test_modules.push(format!("{}/{name}", source.path));
+                    removed_modules.push(format!("{}/{name}", source.path));
                 }
             } else {
                 tokens.push(token.clone());
                 index += 1;
             }
         }
-        kept.push(Source { path: source.path.clone(), tokens });
+        kept.push(Source { path: source.path.clone(), file: source.file.clone(), tokens });
     }
-    kept.retain(|source| !test_modules.iter().any(|module| is_within(&source.path, module)));
+    kept.retain(|source| !removed_modules.iter().any(|module| is_within(&source.path, module)));
     kept
 }
 
-fn is_identifier_char(character: char) -> bool {
+pub fn is_identifier_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
@@ -236,23 +279,57 @@ fn token_length(text: &str) -> usize {
     }
 }
 
-fn read_all() -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+pub fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Reads the Rust files under a `folder` of the workspace. Their paths are relative to that folder.
+pub fn read_folder(folder: &str) -> Vec<Source> {
+    let root = workspace().join(folder);
     let mut folders = vec![root.clone()];
     let mut found = Vec::new();
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
+    while let Some(current) = folders.pop() {
+        for entry in fs::read_dir(current).unwrap() {
             let path = entry.unwrap().path();
             let name = path.strip_prefix(&root).unwrap().to_str().unwrap();
-            if let Some(name) = name.strip_suffix(".rs") {
-                found.push(Source::new(name, &fs::read_to_string(&path).unwrap()));
+            if let Some(module) = name.strip_suffix(".rs") {
+                let source = Source::new(module, &fs::read_to_string(&path).unwrap());
+                found.push(Source { file: format!("{folder}/{name}"), ..source });
             } else if path.is_dir() {
                 folders.push(path);
             }
         }
     }
+    found
+}
+
+fn read_all() -> Vec<Source> {
+    let mut found = read_folder("src");
+    for root in LIBRARIES.iter() {
+        for source in read_folder(&format!("crates/{}/src", root.replace('/', "-"))) {
+            let path = match source.path.as_str() {
+                "lib" => root.clone(),
+                module => format!("{root}/{module}"),
+            };
+            assert_eq!(library_of(&path), Some(&**root), "{} has a crate's path", source.file);
+            found.push(Source { path, ..source });
+        }
+    }
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
+}
+
+#[test]
+fn a_module_has_the_same_path_in_every_crate() {
+    for (module, text) in [
+        ("sink/kafka", "use self::pool;"),
+        ("sink/kafka/driver", "use crate::pool;"),
+        ("sink/kafka/driver", "use super::pool;"),
+        ("cli", "use pgoutbox_sink_kafka::{pool as other};"),
+    ] {
+        let paths = Source::new(module, text).paths();
+        assert_eq!(paths[0].1, "pgoutbox/sink/kafka/pool", "{text}");
+    }
 }
 
 #[test]
@@ -266,7 +343,8 @@ fn comments_and_literals_contain_no_paths() {
 
 #[test]
 fn only_test_code_is_removed() {
-    let text = "#[cfg(test)] mod fake; mod real; #[cfg(test)] mod tests { fn f() {} } mod last;";
+    let text = "#[cfg(test)] mod fake; mod real; #[cfg(test)] mod tests { fn f() {} }
+                #[cfg(test)] fn f() -> Result<A, B> {} mod last;";
     let kept = without_tests(&[
         Source::new("low", text),
         Source::new("low/fake/part", ""),

@@ -10,7 +10,7 @@ use super::source::{PRODUCTION_SOURCES, Source};
 const CONSTANT_TYPES: &str = "std sync LazyLock Option Result str u8 u64 regex Regex Error \
     AvroSchema Config FrameworkTable NameRules";
 
-/// The file and the name of each mutable static that belongs to the process.
+/// The module and the name of each mutable static that belongs to the process.
 const PROCESS_STATICS: [(&str, &str); 10] = [
     // A process has one allocator.
     ("main", "ALLOCATOR"),
@@ -80,6 +80,6 @@ fn only_the_process_has_mutable_statics() {
             }
         }
     }
-    violations.extend(unused.iter().map(|(file, name)| format!("{file}.rs has no `{name}`")));
+    violations.extend(unused.iter().map(|(module, name)| format!("`{module}` has no `{name}`")));
     assert_no_violations(&violations);
 }
