@@ -4,7 +4,7 @@
 .PHONY: help example test-frameworks check-examples check-web-ui check-release check-dependencies check-advisories site demo demo-cassandra test test-slow test-upgrade test-cluster test-kubernetes test-collector simulate chaos check format bench bench-outage bench-fleet compare parity fuzz helm pictures test-soak soak dist test-dist chaos-dist install uninstall services-down test-hosts test-arm64 check-setup check-shards writable-prefix
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
-FEATURES := --features sabotage
+TEST_FEATURES := --features sabotage
 # Stable rustfmt takes these options only on its command line.
 WRAP_COMMENTS := --config wrap_comments=true,comment_width=100
 
@@ -57,8 +57,8 @@ test-kubernetes: ## Operate the Helm chart under load in a private cluster (requ
 simulate: export SIMULATION_HISTORIES ?= 1000000
 simulate: ## Simulate the core and the tracker under faults (SIMULATION_HISTORIES=1000000, SIMULATION_SEED=)
 	@dev/services install build
-	dev/cargo test --locked --config profile.dev.package.pgoutbox.opt-level=2 --features internals \
-		--test simulation generated -- --nocapture
+	dev/cargo test --locked --config profile.dev.opt-level=2 --config 'profile.dev.package."*".opt-level=0' \
+		--package pgoutbox-simulation generated -- --nocapture
 
 chaos: ## Run random faults and operations against real servers (CHAOS_SEED=, CHAOS_FAULTS=)
 	@dev/chaos
@@ -66,14 +66,14 @@ chaos: ## Run random faults and operations against real servers (CHAOS_SEED=, CH
 check: ## Run shellcheck, rustfmt, clippy and rustdoc
 	@dev/services install build shellcheck
 	dev/check-scripts
-	cargo fmt --check -- $(WRAP_COMMENTS)
-	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
-	dev/cargo clippy --locked --test chaos --test cluster $(FEATURES) -- -D warnings
+	cargo fmt --all --check -- $(WRAP_COMMENTS)
+	dev/cargo clippy --locked --workspace --all-targets $(TEST_FEATURES) -- -D warnings
+	dev/cargo clippy --locked --test chaos --test cluster $(TEST_FEATURES) -- -D warnings
 	dev/cargo clippy --locked --no-default-features -- -D warnings
-	RUSTDOCFLAGS='-D warnings' dev/cargo doc --locked --no-deps --document-private-items $(FEATURES)
+	RUSTDOCFLAGS='-D warnings' dev/cargo doc --locked --workspace --exclude pgoutbox-testkit --no-deps --document-private-items $(TEST_FEATURES)
 
 format: ## Format the Rust code, and wrap its comments at 100 columns
-	cargo fmt -- $(WRAP_COMMENTS)
+	cargo fmt --all -- $(WRAP_COMMENTS)
 
 check-shards: ## Check that every slow test is in exactly one shard
 	@dev/check-shards
@@ -128,13 +128,13 @@ bench-fleet: ## Compare 20 relays with one Kafka Connect worker, and measure the
 parity: export PGOUTBOX_SERVICES_SYNC := off
 parity: ## Record Debezium's output for the cases in tests/parity (PGOUTBOX_PARITY=case,case)
 	@dev/services install build postgres kafka debezium registry
-	dev/with-services parity postgres registry -- dev/run-tests $(FEATURES) --test it -- --ignored parity::
+	dev/with-services parity postgres registry -- dev/run-tests $(TEST_FEATURES) --test=it -- --ignored parity::
 
 test-collector: export PGOUTBOX_SERVICES_SYNC := off
 test-collector: ## Send spans to the OpenTelemetry Collector's receiver (requires Go)
 	@dev/services install build postgres kafka
 	cd dev/collector && go vet && go build -o ../../target/collector
-	dev/with-services test postgres kafka -- dev/run-tests $(FEATURES) --test it -- --ignored the_collector
+	dev/with-services test postgres kafka -- dev/run-tests $(TEST_FEATURES) --test=it -- --ignored the_collector
 
 fuzz: ## Fuzz the protocol and configuration parsers (FUZZ_SECONDS=600 per target)
 	@dev/services install build
@@ -146,7 +146,7 @@ helm: ## Lint the Helm chart, render it to tests/helm and validate the manifests
 pictures: export PGOUTBOX_SERVICES_SYNC := off
 pictures: ## Regenerate the screenshots and the sample output in the manual
 	@dev/services install build postgres kafka rabbitmq chromium
-	SCREENSHOTS=target dev/with-services pictures postgres kafka rabbitmq -- dev/run-tests $(FEATURES) --test it -- \
+	SCREENSHOTS=target dev/with-services pictures postgres kafka rabbitmq -- dev/run-tests $(TEST_FEATURES) --test=it -- \
 		--include-ignored readme_screenshots_are_regenerated samples_are_recorded_again a_dead_broker_outranks_parked_events
 	cp target/OneBrokerDown+Parked-1366.png docs/incident.png
 
@@ -163,7 +163,7 @@ dist: ## Build a static binary, packages and a container image in target/dist
 test-dist: export PGOUTBOX_SERVICES_SYNC := off
 test-dist: ## Test the output of `make dist` on minimal Ubuntu 22.04, Debian 12 and 13 with systemd, and run chaos-dist (requires root)
 	@dev/services install build postgres kafka machines
-	dev/with-services test postgres kafka -- dev/run-tests $(FEATURES) --test it -- --ignored installed::
+	dev/with-services test postgres kafka -- dev/run-tests $(TEST_FEATURES) --test=it -- --ignored installed::
 	@$(MAKE) --no-print-directory chaos-dist
 
 # Seed 5 streams the WAL to Kafka with merged requests, so it runs the optimized build of the librdkafka patch.
@@ -175,8 +175,13 @@ chaos-dist: ## Run one chaos seed against the binary of `make dist` (CHAOS_SEED=
 	@test -x $(CHAOS_BIN) || { echo '$(CHAOS_BIN) is missing: run `make dist`' >&2; exit 1; }
 	@dev/chaos
 
-install: writable-prefix target/release/pgoutbox ## Build and install a release binary (PREFIX=/usr/local, DESTDIR=)
-	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install target/release/pgoutbox
+# A build without the optional features has its own folder, so that one kind is never installed in place of the other.
+BUILD_FOLDER := target$(if $(MINIMAL),/minimal)
+BUILD_OPTIONS := $(if $(MINIMAL),--no-default-features --target-dir $(BUILD_FOLDER))
+PROGRAM := $(BUILD_FOLDER)/release/pgoutbox
+
+install: writable-prefix $(PROGRAM) ## Build and install a release binary (PREFIX=/usr/local, DESTDIR=, MINIMAL=1)
+	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install $(PROGRAM)
 
 uninstall: ## Remove the files that `make install` installed
 	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install --remove
@@ -185,12 +190,11 @@ writable-prefix:
 	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install --check
 
 # Built anew if any source is newer: an older build is never installed.
-target/release/pgoutbox: $(shell find Cargo.* build.rs librdkafka-patch src migrations -type f)
+$(PROGRAM): $(shell find Cargo.* crates librdkafka-patch src migrations -type f)
 	@dev/check-build-tools
-	@printf '%s\n' 'Building pgoutbox with optimizations. A first build takes 10 to 20 minutes on two cores, in two parts of similar length:' \
-		'  1. Cargo downloads and compiles the dependencies. The C libraries librdkafka and jemalloc each take a minute or two.' \
-		'  2. Cargo compiles pgoutbox itself. It prints nothing for 5 to 10 minutes, while its last line may name another crate.'
-	cargo build --release --locked
+	@jobs=$$(dev/build-jobs) && \
+		echo 'Building pgoutbox with optimizations. A first build takes 5 to 20 minutes on two cores.' && \
+		CARGO_BUILD_JOBS=$$jobs cargo build --release --locked $(BUILD_OPTIONS)
 
 services-down: ## Stop the servers left by an interrupted run
 	@for set in '' demo test bench; do PGOUTBOX_SERVICES_SET=$$set dev/services down; done

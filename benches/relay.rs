@@ -50,66 +50,6 @@
     reason = "a benchmark prints, and ends where something unexpected happens"
 )]
 
-#[path = "../tests/common/mod.rs"]
-mod common;
-
-// The benchmarks start their servers and relays with the support code of the integration tests.
-#[path = "../tests/it/support"]
-mod support {
-    mod certificates;
-    mod cluster;
-    mod database;
-    mod fleet;
-    mod kafka_connect;
-    mod keyspace;
-    mod management;
-    mod outage;
-    mod pool;
-    mod private_alertmanager;
-    mod private_kafka;
-    mod private_pooler;
-    mod private_postgres;
-    mod private_rabbit;
-    mod process;
-    mod rabbit;
-    mod rabbit_message;
-    mod rabbit_node;
-    mod rabbit_reader;
-    mod reader;
-    mod relay;
-    mod services;
-    mod settings;
-    mod topic;
-    mod versions;
-    mod wait;
-
-    pub(crate) use certificates::Certificates;
-    pub(crate) use cluster::{Cluster, Sql};
-    pub(crate) use database::Database;
-    pub(crate) use fleet::{Fleet, FleetFiles};
-    pub(crate) use kafka_connect::KafkaConnect;
-    pub(crate) use keyspace::{Keyspace, OutboxRow};
-    pub(crate) use outage::{OutageFixture, OutageSink};
-    pub(crate) use private_alertmanager::PrivateAlertmanager;
-    pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka};
-    pub(crate) use private_pooler::PrivatePooler;
-    pub(crate) use private_postgres::PrivatePostgres;
-    pub(crate) use private_rabbit::PrivateRabbit;
-    pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
-    pub(crate) use rabbit_reader::RabbitReader;
-    pub(crate) use reader::Reader;
-    pub(crate) use relay::Relay;
-    pub(crate) use services::{
-        RabbitVersion, Server, debezium_libraries, kafka_brokers, kafka_libraries, postgres_client,
-    };
-    pub(crate) use settings::Settings;
-    pub(crate) use topic::Topics;
-    pub(crate) use versions::is_soak;
-    pub(crate) use wait::{WaitTimer, wait_until, wait_while_progressing};
-
-    use crate::common::http;
-}
-
 #[path = "relay/audit.rs"]
 mod audit;
 #[path = "relay/backfill.rs"]
@@ -207,6 +147,7 @@ mod usage;
 #[path = "relay/usual_loop.rs"]
 mod usual_loop;
 
+use pgoutbox_testkit::{common, support};
 use report::Report;
 
 fn main() {

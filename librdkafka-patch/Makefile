@@ -1,5 +1,5 @@
 # Compiles the patched file with the compiler and the flags that librdkafka's own build chose, so that both agree on the
-# layout of every struct. build.rs runs it in Cargo's output directory, where `librdkafka` and `patch` are symbolic links.
+# layout of every struct. The Kafka sink's build.rs runs it in Cargo's output directory, where `librdkafka` and `patch` are symbolic links.
 # All paths are therefore relative, and none of the build machine's gets into the binary.
 
 include librdkafka/Makefile.config

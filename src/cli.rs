@@ -72,13 +72,13 @@ use std::time::Duration;
 
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{CommandFactory, Parser, Subcommand};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::stderr::{self, Stderr};
+use pgoutbox_primitives::terminal::escape;
+use pgoutbox_primitives::unit::{MAX_DURATION, at_most, parse_duration};
+use pgoutbox_report::finding::format_fix_lines;
 
 use self::config_args::ConfigArgs;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::stderr::{self, Stderr};
-use crate::primitives::terminal::escape;
-use crate::primitives::unit::{MAX_DURATION, at_most, parse_duration};
-use crate::report::finding::format_fix_lines;
 
 const EXAMPLES: &str = "\
 Quick start, without a configuration file or a broker:
@@ -265,7 +265,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 /// Returns clap's parser for a `--table` that selects one of the relay's tables. It accepts the
 /// quotes of the configuration's spelling, and removes them.
 fn table_name() -> impl TypedValueParser<Value = String> {
-    StringValueParser::new().map(|text: String| crate::config::unquoted_table_name(&text))
+    StringValueParser::new().map(|text: String| pgoutbox_config::unquoted_table_name(&text))
 }
 
 /// Returns the address at which a client on the same host reaches a listener. A wildcard becomes

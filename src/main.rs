@@ -1,6 +1,8 @@
 //! The `pgoutbox` binary, which configures the memory allocator and then runs the command line
 //! interface.
 
+mod cli;
+
 use std::process::ExitCode;
 
 // librdkafka allocates an event on one thread and frees it on another, which is slow with glibc's
@@ -21,5 +23,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 static MALLOC_CONF: &[u8; 48] = b"narenas:1,dirty_decay_ms:500,muzzy_decay_ms:500\0";
 
 fn main() -> ExitCode {
-    pgoutbox::cli::main()
+    cli::main()
 }

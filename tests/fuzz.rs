@@ -4,9 +4,6 @@
 //! The targets are the parsers of external input. Each must accept or reject any input without
 //! panicking, and without allocating memory for an unchecked length field. `make fuzz` runs the
 //! same targets for longer.
-//!
-//! The `librdkafka_patch_*` tests compile and run the C tests of our patch to librdkafka. They
-//! cover damaged responses, merged requests of each version, and the purge of sent batches.
 
 #![allow(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
@@ -14,12 +11,21 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use bytes::Bytes;
-use pgoutbox::internals::fuzz;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
+
+/// The fuzz targets. Each checks invariants that must hold for arbitrary input.
+mod fuzz {
+    pub use pgoutbox_admin_import::fuzz::debezium;
+    pub use pgoutbox_config::fuzz::configuration;
+    pub use pgoutbox_postgres::fuzz::{pgoutput, template};
+    pub use pgoutbox_postgres_client::fuzz::{connection_string, libpq_files};
+    pub use pgoutbox_postgres_replication::fuzz::{login, replication};
+    pub use pgoutbox_schema::fuzz::avro;
+    pub use pgoutbox_sink_amazon::fuzz::amazon_response;
+}
 
 /// The limit on one allocation. It is far above the size of any input, but below what a corrupt
 /// length can request.
@@ -137,27 +143,3 @@ macro_rules! targets {
 }
 
 targets!(pgoutput replication login connection_string libpq_files configuration template debezium avro amazon_response);
-
-/// Compiles and runs a C test of the patch to librdkafka, and returns its output.
-fn run_test_of_patch(name: &str) -> String {
-    let mut make = Command::new("make");
-    make.args(["-f", "patch/Makefile", name]).env_remove("MAKEFLAGS").current_dir(env!("OUT_DIR"));
-    let output = make.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
-
-#[test]
-fn librdkafka_patch_splits_damaged_responses_safely() {
-    assert!(run_test_of_patch("fuzz_responses").contains("rounds passed"));
-}
-
-#[test]
-fn librdkafka_patch_merges_requests_of_each_version() {
-    assert!(run_test_of_patch("test_versions").contains("all versions passed"));
-}
-
-#[test]
-fn librdkafka_patch_reports_sent_batches_as_possibly_written() {
-    assert!(run_test_of_patch("test_purge").contains("the purge passed"));
-}

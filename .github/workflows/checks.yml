@@ -94,7 +94,7 @@ jobs:
       - run: make install PREFIX=~/.local
       - run: ~/.local/bin/pgoutbox --version
       - run: make uninstall PREFIX=~/.local
-      - run: cargo test --locked --lib
+      - run: cargo test --locked --workspace --lib --bins
 
   compose:
     strategy:

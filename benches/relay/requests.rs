@@ -61,7 +61,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     let extra_columns = "";
     let workload = bench.write_backlog("requests", rows_per_transaction, extra_columns).await;
     // The HTTP client needs a crypto provider. An error means that one is already installed.
-    pgoutbox::internals::tls::crypto_provider().install_default().ok();
+    pgoutbox_net::tls::crypto_provider().install_default().ok();
 
     // Each sink runs with its default concurrency.
     for (kind, concurrency) in [("http", 32), ("nats", 256)] {

@@ -5,9 +5,9 @@ use std::fs;
 use std::hint::black_box;
 use std::sync::Arc;
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
-use pgoutbox::internals::routing::{Routed, Router};
+use pgoutbox_config::Config;
+use pgoutbox_outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
+use pgoutbox_routing::{Routed, Router};
 
 use crate::report::{Report, median};
 

@@ -43,7 +43,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     let extra_columns = "";
     let workload = bench.write_backlog("sqs", rows_per_transaction, extra_columns).await;
     // The HTTP client needs a crypto provider. An error means that one is already installed.
-    pgoutbox::internals::tls::crypto_provider().install_default().ok();
+    pgoutbox_net::tls::crypto_provider().install_default().ok();
 
     if report.selects("sqs/backlog") {
         let count = bench.rows.min(MAX_BACKLOG_EVENTS);

@@ -14,15 +14,17 @@ use std::{env, fs, io};
 use diffy::Patch;
 
 const PATCH_FOLDER: &str = "librdkafka-patch";
+/// The way to that folder from this package, in which the script runs.
+const PATCH_PATH: &str = "../../librdkafka-patch";
 const PATCHED_FILE: &str = "rdkafka_broker.c";
 /// The [`fingerprint`] of that file in librdkafka 2.16.0. The diff might apply to another version
 /// too, but the patch depends on more of librdkafka's internals than the diff's context shows.
 const EXPECTED_FINGERPRINT: u64 = 0x41d6_6b69_a1c8_78bd;
-const DIFF: &str = include_str!("librdkafka-patch/rdkafka_broker.patch");
+const DIFF: &str = include_str!("../../librdkafka-patch/rdkafka_broker.patch");
 
 fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed={PATCH_FOLDER}/merge_requests.c");
-    println!("cargo::rerun-if-changed={PATCH_FOLDER}/Makefile");
+    println!("cargo::rerun-if-changed={PATCH_PATH}/merge_requests.c");
+    println!("cargo::rerun-if-changed={PATCH_PATH}/Makefile");
     println!("cargo::rustc-check-cfg=cfg(patched_librdkafka)");
 
     let Some(librdkafka) = configured_sources() else {
@@ -47,7 +49,7 @@ fn main() -> io::Result<()> {
     // The Makefile reaches its inputs through these links, so that no path of the build machine
     // gets into the binary.
     replace_link(&output.join("librdkafka"), &librdkafka)?;
-    replace_link(&output.join("patch"), &fs::canonicalize(PATCH_FOLDER)?)?;
+    replace_link(&output.join("patch"), &fs::canonicalize(PATCH_PATH)?)?;
     // The variables of an outer `make`, as in `make CPPFLAGS=… install`, would override those of
     // librdkafka's build.
     let status = Command::new("make")

@@ -6,10 +6,10 @@ readonly RELAY_START_SECONDS=20 RELAY_STOP_SECONDS=30
 BUILD_PID='' RELAY_PID=''
 
 # Compiles while the servers start, in a process group of its own. This is the tests' build, so that `make test` recompiles
-# nothing: with one test selected, Cargo resolves the same features. Cargo must not wait for make's job server.
+# nothing. Cargo must not wait for make's job server.
 start_build() {
     set -m
-    MAKEFLAGS='' MFLAGS='' dev/cargo build --locked --features sabotage --test layering "$@" 7>&- </dev/null &
+    MAKEFLAGS='' MFLAGS='' dev/build "$@" 7>&- </dev/null &
     BUILD_PID=$!
     set +m
 }

@@ -13,7 +13,7 @@ write_licences() {
             users[$sum]+=" $name"
         done < <(find "$crate" -type f \( -iname 'LICEN[SC]E*' -o -iname 'COPYING*' -o -iname 'NOTICE*' -o -iname 'COPYRIGHT*' \) \
             -print0 | sort -z)
-    done < <(cargo tree --locked --features portable --target "$TARGET" -e normal,build --prefix none --format '{p}' | sort -u)
+    done < <(cargo tree --locked --package pgoutbox --features portable --target "$TARGET" -e normal,build --prefix none --format '{p}' | sort -u)
     for sum in $(printf '%s\n' "${!texts[@]}" | cut -d ' ' -f 1 | sort); do
         printf '%s\n\n' "==== $(tr ' ' '\n' <<<"${users["$sum  -"]}" | sort -u | xargs)"
         cat "${texts["$sum  -"]}"

@@ -8,7 +8,7 @@ write_sbom() {
     {
         bundled_libraries
         # With who uses whom as indentation, written as a number.
-        cargo tree --locked --features portable --target "$TARGET" -e normal,no-proc-macro --prefix depth --format ' {p} |{l}'
+        cargo tree --locked --package pgoutbox --features portable --target "$TARGET" -e normal,no-proc-macro --prefix depth --format ' {p} |{l}'
     } | awk -v time="$time" -v version="$VERSION" -f dev/lib/dist-sbom.awk
 }
 

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::amazon_response(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox_sink_amazon::fuzz::amazon_response(bytes));

@@ -3,4 +3,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::avro(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox_schema::fuzz::avro(bytes));

@@ -3,4 +3,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::connection_string(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox_postgres_client::fuzz::connection_string(bytes));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::libpq_files(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox_postgres_client::fuzz::libpq_files(bytes));

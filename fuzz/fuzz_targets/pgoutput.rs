@@ -3,4 +3,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::pgoutput(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox_postgres::fuzz::pgoutput(bytes));

@@ -3,9 +3,10 @@
 //! `init`, `drop`, `recover` and `reshard` call this first, because their `--url` replaces the
 //! configured connection.
 
+use pgoutbox_admin::other_server_warning;
+use pgoutbox_config::{Config, PostgresConfig, Secret};
+
 use super::prompt;
-use crate::admin::other_server_warning;
-use crate::config::{Config, PostgresConfig, Secret};
 
 /// Prints a warning if `url`, the value of `--url`, is given and leads to another server than the
 /// configuration does.

@@ -5,14 +5,14 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pgoutbox_config::{Config, FleetConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_service::alert::{self, ReceiverResults};
+use pgoutbox_service::status::{AlertStatus, AlertsResponse};
 
 use super::screen::{print, print_line};
 use super::token::TokenSource;
 use super::{ConfigArgs, endpoint, output_failure, runtime};
-use crate::config::{Config, FleetConfig};
-use crate::primitives::failure::Failure;
-use crate::service::alert::{self, ReceiverResults};
-use crate::service::status::{AlertStatus, AlertsResponse};
 
 const EXAMPLES: &str = "\
 Without a command, this is `alerts list`.

@@ -12,6 +12,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use pgoutbox_admin::audit;
+use pgoutbox_config::{Config, PostgresConfig, SourceConfig};
+use pgoutbox_postgres_jobs::audit::Audit;
+use pgoutbox_postgres_store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
+use pgoutbox_primitives::advice::{AUDIT, require_reason};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
 use tokio::time::sleep;
 
 use super::parked::current_user_name;
@@ -19,13 +26,6 @@ use super::prompt::print_warning;
 use super::resend::ResendArgs;
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, endpoint, output_failure, runtime};
-use crate::admin::audit;
-use crate::config::{Config, PostgresConfig, SourceConfig};
-use crate::postgres::jobs::audit::Audit;
-use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
-use crate::primitives::advice::{AUDIT, require_reason};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 
 /// How many rows or buckets are printed as text. `--json` lists all of them.
 const MAX_PRINTED_ENTRIES: usize = 100;

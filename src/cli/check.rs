@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use pgoutbox_admin::check::run_all;
+use pgoutbox_config::{Config, FleetConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{counted, show_bytes};
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_service::status::{Attention, Problem, ProblemKind};
 
 use super::directory::{DirectoryReport, RelayStep, member_command, read_relays};
 use super::screen::print;
 use super::token::configured_status;
 use super::{ConfigArgs, output_failure, runtime};
-use crate::admin::check::run_all;
-use crate::config::{Config, FleetConfig};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{counted, show_bytes};
-use crate::report::finding::{Finding, Level};
-use crate::service::status::{Attention, Problem, ProblemKind};
 
 /// How long to wait for the status of a running relay.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,15 +8,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use pgoutbox_admin::clean::{self, CleanEvent};
+use pgoutbox_config::{Config, PostgresConfig, SourceConfig, TableConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{counted, show_duration};
+use pgoutbox_report::cleaning::CleaningReport;
 use tokio::time::Instant;
 
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, duration, output_failure, prompt, runtime};
-use crate::admin::clean::{self, CleanEvent};
-use crate::config::{Config, PostgresConfig, SourceConfig, TableConfig};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{counted, show_duration};
-use crate::report::cleaning::CleaningReport;
 
 const EXAMPLES: &str = "\
 A row is deleted only if every relay that reads its table has processed it and no parked event needs it.
@@ -113,7 +113,7 @@ impl CleanArgs {
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
-                crate::admin::cassandra::clean(source, self.keep, self.dry_run).await?
+                pgoutbox_admin::cassandra::clean(source, self.keep, self.dry_run).await?
             }
         };
         self.print_reports(reports, &mut screen)

@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pgoutbox_admin::route_test::{self, FieldDifference, TestResult};
+use pgoutbox_admin::validate::{client_errors, validate};
+use pgoutbox_config::{self as config, FleetEntry, FleetMember};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::escape;
+use pgoutbox_report::finding::{Finding, Level};
 
 use super::check::print_findings;
 use super::directory::{DirectoryReport, RelayStep, member_command, read_relays};
 use super::screen::{print, print_json};
 use super::{ConfigArgs, output_failure};
-use crate::admin::route_test::{self, FieldDifference, TestResult};
-use crate::admin::validate::{client_errors, validate};
-use crate::config::{self, FleetEntry, FleetMember};
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::escape;
-use crate::report::finding::{Finding, Level};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -4,10 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-
-use crate::config::{Config, ConfigFile, FleetDirectory, FleetMember, PostgresConfig};
-use crate::primitives::advice;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{Config, ConfigFile, FleetDirectory, FleetMember, PostgresConfig};
+use pgoutbox_primitives::advice;
+use pgoutbox_primitives::failure::Failure;
 
 const DEFAULT_CONFIG_FILE: &str = "pgoutbox.yaml";
 

@@ -29,6 +29,18 @@ use std::mem;
 use std::time::Duration;
 
 use clap::Args;
+use pgoutbox_admin::discover::{Catalog, RabbitMqColumns};
+use pgoutbox_admin::trial::{self, TrialOptions, TrialPlan};
+use pgoutbox_config::{PostgresConfig, Secret, SourceMode};
+use pgoutbox_postgres::setup::discovery::FoundServer;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::stderr::Stderr;
+use pgoutbox_primitives::terminal::{escape, escape_lines};
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::status::journal::{Journal, SampledOutcome};
+use pgoutbox_relay::status::state::{RelayStatus, State};
+use pgoutbox_report::finding::Finding;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -37,18 +49,6 @@ use self::table::TableLayout;
 use self::url::RedactedUrl;
 use super::init::ExistingRowsAction;
 use super::prompt::{self, Answer};
-use crate::admin::discover::{Catalog, RabbitMqColumns};
-use crate::admin::trial::{self, TrialOptions, TrialPlan};
-use crate::config::{PostgresConfig, Secret, SourceMode};
-use crate::postgres::client::Settings;
-use crate::postgres::setup::discovery::FoundServer;
-use crate::primitives::failure::Failure;
-use crate::primitives::stderr::Stderr;
-use crate::primitives::terminal::{escape, escape_lines};
-use crate::primitives::unit::counted;
-use crate::relay::status::journal::{Journal, SampledOutcome};
-use crate::relay::status::state::{RelayStatus, State};
-use crate::report::finding::Finding;
 
 /// The minimum time between two lines that report the number of delivered events.
 const COUNT_REPORT_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,15 +11,15 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 
+use pgoutbox_config::{FleetDirectory, FleetEntry, FleetMember};
+use pgoutbox_primitives::advice;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::finding::Finding;
 use serde_json::{Value, json};
 
 use super::output_failure;
 use super::screen::{print, print_json, print_line};
-use crate::config::{FleetDirectory, FleetEntry, FleetMember};
-use crate::primitives::advice;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::unit::counted;
-use crate::report::finding::Finding;
 
 /// How the command has ended for one relay. The variants are ordered from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,17 +11,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use pgoutbox_admin::drop::{self, DropOptions, DropPlan};
+use pgoutbox_config::{Config, Secret, SourceConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::escape_lines;
+use pgoutbox_report::teardown::DropStep;
 
 use self::member::RunningMember;
 use super::admin_url::warn_of_other_server;
 use super::prompt::print_warning;
 use super::screen::print;
 use super::{ConfigArgs, duration, output_failure, runtime};
-use crate::admin::drop::{self, DropOptions, DropPlan};
-use crate::config::{Config, Secret, SourceConfig};
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::escape_lines;
-use crate::report::teardown::DropStep;
 
 const EXAMPLES: &str = "\
 Removes the replication slot, the relay state and the parked events. The publication is removed if `init` created
@@ -190,7 +190,7 @@ async fn preview(
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
+            let plan = pgoutbox_admin::cassandra::GroupDrop::plan(source, &options).await?;
             Ok((Vec::new(), plan.steps))
         }
     }
@@ -208,7 +208,7 @@ async fn plan_and_apply(
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            let plan = crate::admin::cassandra::GroupDrop::plan(source, &options).await?;
+            let plan = pgoutbox_admin::cassandra::GroupDrop::plan(source, &options).await?;
             if !dry_run {
                 plan.apply().await?;
             }

@@ -2,18 +2,18 @@
 //! `status`, `wait` and `parked`.
 
 use hyper::StatusCode;
+use pgoutbox_config::{Config, HttpTls, SourceConfig};
+use pgoutbox_net::http_client::{HttpError, RelayPeer, encode_url_component};
+use pgoutbox_primitives::advice::RUN;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::ParkedError;
+use pgoutbox_service::fleet_status::FleetStatus;
+use pgoutbox_service::status::{SourceIdentity, StatusSnapshot};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::config_args::add_name_fix;
 use super::{local_connect_address, prompt};
-use crate::config::{Config, HttpTls, SourceConfig};
-use crate::net::http_client::{HttpError, RelayPeer, encode_url_component};
-use crate::primitives::advice::RUN;
-use crate::primitives::failure::Failure;
-use crate::relay::control::ParkedError;
-use crate::service::fleet_status::FleetStatus;
-use crate::service::status::{SourceIdentity, StatusSnapshot};
 
 /// What separates the address of a directory's supervisor from the name of one of its relays.
 const MEMBER_PATH_PREFIX: &str = "/relays/";

@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
+use pgoutbox_config::{FLEET_FILE, FleetConfig, HttpTls};
+use pgoutbox_net::http_client::RelayPeer;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_duration;
+use pgoutbox_service::fleet_status::FleetStatus;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::endpoint::{fetch_status_document, parse_fleet_status, relay_at_url};
 use super::local_connect_address;
-use crate::config::{FLEET_FILE, FleetConfig, HttpTls};
-use crate::net::http_client::RelayPeer;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_duration;
-use crate::service::fleet_status::FleetStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -4,12 +4,11 @@
 //! All relays listen on the same port by default, so the one that answers may belong to another
 //! file.
 
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_service::status::SourceIdentity;
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::config::Config;
-use crate::primitives::failure::Failure;
-use crate::service::status::SourceIdentity;
 
 /// The fields of `/status` that tell relays apart.
 #[derive(Clone, Debug, Deserialize)]

@@ -12,14 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pgoutbox_admin_import::{
+    self as import, ClusterConnector, ConverterChoice, DifferenceKind, ImportRequest, Imported,
+    Input,
+};
+use pgoutbox_config::{FleetMember, text};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::escape;
 
 use super::output_failure;
-use crate::admin::import::{
-    self, ClusterConnector, ConverterChoice, DifferenceKind, ImportRequest, Imported, Input,
-};
-use crate::config::{FleetMember, text};
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::escape;
 
 const EXAMPLES: &str = "\
 Examples:

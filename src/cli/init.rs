@@ -14,17 +14,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use pgoutbox_admin::init::{self, InitObserver, InitOptions, PendingAnswer, inbox};
+use pgoutbox_admin::validate;
+use pgoutbox_config::{Config, Secret, SourceConfig};
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::escape;
 
 use super::admin_url::warn_of_other_server;
 use super::direct::{DirectArgs, DiscoveredSetup, Purpose};
 use super::prompt::{self, Answer};
 use super::{ConfigArgs, duration, output_failure, runtime};
-use crate::admin::init::{self, InitObserver, InitOptions, PendingAnswer, inbox};
-use crate::admin::validate;
-use crate::config::{Config, Secret, SourceConfig};
-use crate::postgres::client::Settings;
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::escape;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -277,7 +277,7 @@ fn script(config: &Config, options: &InitOptions) -> Result<String, Failure> {
             init::plan(&config.for_postgres(source), options)?.script()
         }
         #[cfg(feature = "cassandra")]
-        SourceConfig::Cassandra(source) => crate::admin::cassandra::script(source, options),
+        SourceConfig::Cassandra(source) => pgoutbox_admin::cassandra::script(source, options),
     }
 }
 
@@ -293,7 +293,7 @@ pub(super) async fn init(
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            crate::admin::cassandra::init(source, options, observer).await
+            pgoutbox_admin::cassandra::init(source, options, observer).await
         }
     }
 }

@@ -5,22 +5,19 @@
 //! only what would otherwise be left out: optional objects, the items of lists, and the fields with
 //! `skip_serializing_if`.
 
-#[path = "../../tests/it/release/surface/list.rs"]
-#[expect(dead_code, reason = "the integration tests use the other helpers")]
-mod list;
-
-use serde_json::value::RawValue;
-use serde_json::{Value, json};
-
-use self::list::{Entries, assert_matches_list, member_paths, read_list};
-use crate::admin::trace::{EventOutcome, StoredRecord, TracedEvent};
-use crate::admin::verify::migration::{
+use pgoutbox_admin::trace::{EventOutcome, StoredRecord, TracedEvent};
+use pgoutbox_admin::verify::migration::{
     Difference, DifferenceSummary, MigrationReport, RecordExample,
 };
-use crate::admin::verify::{EarlierDestination, ElsewhereResult, VerifyExample, VerifyReport};
-use crate::report::cleaning::{CleaningReport, KeepReason, UndeletedRows};
-use crate::service::fleet_status::FleetStatus;
-use crate::service::status::{ReloadReport, StatusSnapshot};
+use pgoutbox_admin::verify::{EarlierDestination, ElsewhereResult, VerifyExample, VerifyReport};
+use pgoutbox_report::cleaning::{CleaningReport, KeepReason, UndeletedRows};
+use pgoutbox_service::fleet_status::FleetStatus;
+use pgoutbox_service::status::{ReloadReport, StatusSnapshot};
+use pgoutbox_testkit::support::surface_list::{
+    Entries, assert_matches_list, member_paths, read_list,
+};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 const TIME: &str = "2026-01-02T03:04:05Z";
 

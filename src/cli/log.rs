@@ -10,15 +10,14 @@ mod plain;
 use std::env::{self, VarError};
 use std::io::{self, IsTerminal};
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::stderr::Stderr;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{Directive, LevelFilter, filter_fn};
-
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::escaped::{EscapedFields, EscapedJson};
-use crate::primitives::failure::Failure;
-use crate::primitives::stderr::Stderr;
 
 /// The environment variable with the log filter, such as `info,pgoutbox::relay=debug`. An invalid
 /// value is an error.

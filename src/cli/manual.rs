@@ -10,8 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap_complete::{Shell, generate_to};
-
-use crate::primitives::failure::Failure;
+use pgoutbox_primitives::failure::Failure;
 
 const HIDDEN_COMMAND: &str = "write-manual";
 

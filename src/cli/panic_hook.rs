@@ -10,10 +10,9 @@ use std::panic::{self, PanicHookInfo};
 use std::time::Duration;
 use std::{process, thread};
 
+use pgoutbox_primitives::stderr::{self, FLUSH_TIMEOUT, Stderr};
 use tokio::runtime::Runtime;
 use tracing::{Level, enabled, error};
-
-use crate::primitives::stderr::{self, FLUSH_TIMEOUT, Stderr};
 
 /// The code with which any Rust program exits after a panic.
 const EXIT_CODE: i32 = 101;

@@ -23,6 +23,17 @@ use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use pgoutbox_admin::parked::{ParkedTable, truncate_page};
+use pgoutbox_admin::table_filter::require_known_table;
+use pgoutbox_config::Config;
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::advice::PARKED_LIST;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::control::{ParkedAnswer, ParkedRequest};
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState};
+use pgoutbox_report::parked::ParkedEventSummary;
 
 use self::event::{detail_lines, list_entry_lines};
 use self::filter_args::{FilterArgs, RequiredFilterArgs};
@@ -32,17 +43,6 @@ use super::endpoint::{has_invalid_url, warn_of_database_url};
 use super::prompt::print_warning;
 use super::screen::{Screen, StatusLine, print, print_note};
 use super::{ConfigArgs, output_failure, runtime};
-use crate::admin::parked::{ParkedTable, truncate_page};
-use crate::admin::table_filter::require_known_table;
-use crate::config::Config;
-use crate::outbox::Place;
-use crate::primitives::advice::PARKED_LIST;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
-use crate::relay::control::{ParkedAnswer, ParkedRequest};
-use crate::relay::parked::{ParkedFilter, ParkedState};
-use crate::report::parked::ParkedEventSummary;
 
 /// How many events to read per query when all of them must be counted.
 const PAGE_SIZE: usize = 1000;

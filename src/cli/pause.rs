@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use pgoutbox_admin::pause::{
+    Confirmation, PauseChange, PauseRequest, ResumeRequest, SinkState, pause, resume,
+    until_confirmed,
+};
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{counted, show_duration, show_seconds};
+use pgoutbox_relay::status::state::RelayStatus;
+use pgoutbox_service::status::StatusSnapshot;
 
 use super::parked::current_user_name;
 use super::screen::{print, print_line};
 use super::token::configured_status;
 use super::{ConfigArgs, duration, output_failure, runtime};
-use crate::admin::pause::{
-    Confirmation, PauseChange, PauseRequest, ResumeRequest, SinkState, pause, resume,
-    until_confirmed,
-};
-use crate::config::Config;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_duration, show_seconds};
-use crate::relay::status::state::RelayStatus;
-use crate::service::status::StatusSnapshot;
 
 /// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -227,9 +227,10 @@ async fn status_of(shard: &Config) -> Option<StatusSnapshot> {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_relay::pause::PausedSink;
+    use pgoutbox_relay::status::state::State;
+
     use super::*;
-    use crate::relay::pause::PausedSink;
-    use crate::relay::status::state::State;
 
     #[test]
     fn only_a_relay_that_has_lost_its_session_can_miss_a_pause() {

@@ -11,10 +11,9 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
+use pgoutbox_admin::init::{PendingAnswer, no_answer};
+use pgoutbox_primitives::terminal::{escape, escape_lines};
 use tokio::sync::oneshot;
-
-use crate::admin::init::{PendingAnswer, no_answer};
-use crate::primitives::terminal::{escape, escape_lines};
 
 /// How long a person has to read a warning and press Ctrl-C.
 const COUNTDOWN_SECONDS: u32 = 10;

@@ -7,14 +7,14 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use pgoutbox_admin::recover::{self, RecoverOptions, RecoverPlan, RecoveryStart, SlotOutcome};
+use pgoutbox_config::{Config, PostgresConfig, Secret, SinkConfig};
+use pgoutbox_primitives::advice::{INIT, RESEND, RUN};
+use pgoutbox_primitives::failure::Failure;
 
 use super::admin_url::warn_of_other_server;
 use super::screen::print_line;
 use super::{ConfigArgs, output_failure, prompt, runtime};
-use crate::admin::recover::{self, RecoverOptions, RecoverPlan, RecoveryStart, SlotOutcome};
-use crate::config::{Config, PostgresConfig, Secret, SinkConfig};
-use crate::primitives::advice::{INIT, RESEND, RUN};
-use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
 Use this when the slot was invalidated, dropped or lost in a failover, after restoring a dump, or when `status` reports

@@ -14,6 +14,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use hyper::{Response, StatusCode};
+use pgoutbox_config::{HttpTls, RelayAccess};
+use pgoutbox_net::http_client::RelayPeer;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::show_duration;
+use pgoutbox_relay::control::ParkedError;
+use pgoutbox_relay::status::state::State;
+use pgoutbox_service::status::{
+    ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus, StatusSnapshot,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -24,16 +34,6 @@ use super::endpoint::{fetch_status, relay_at_url, request_failure, with_member_p
 use super::screen::{print, print_note};
 use super::token::{TokenSource, with_token};
 use super::{ConfigArgs, duration, local_connect_address, output_failure, runtime};
-use crate::config::{HttpTls, RelayAccess};
-use crate::net::http_client::RelayPeer;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::show_duration;
-use crate::relay::control::ParkedError;
-use crate::relay::status::state::State;
-use crate::service::status::{
-    ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus, StatusSnapshot,
-};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -26,6 +26,11 @@ mod incomplete;
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
+use pgoutbox_admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
+use pgoutbox_config::{Config, SourceConfig};
+use pgoutbox_postgres_jobs::resend::SelectedRow;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::ParkedRequest;
 
 use self::progress::follow_progress;
 use self::redirect::RedirectArgs;
@@ -34,11 +39,6 @@ use super::endpoint::warn_of_database_url;
 use super::parked::RelayClient;
 use super::screen::{Screen, StatusLine, print_note};
 use super::{ConfigArgs, output_failure, runtime};
-use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
-use crate::config::{Config, SourceConfig};
-use crate::postgres::jobs::resend::SelectedRow;
-use crate::primitives::failure::Failure;
-use crate::relay::control::ParkedRequest;
 
 const EXAMPLES: &str = "\
 For each ordering key, the first selected event and all later events are resent. If a key may end on an old event,
@@ -210,7 +210,7 @@ impl ResendArgs {
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
                 self.start_or_cancel(
-                    &crate::admin::cassandra::GroupResends::open(config, source).await?,
+                    &pgoutbox_admin::cassandra::GroupResends::open(config, source).await?,
                     config,
                 )
                 .await

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use pgoutbox_admin::init::InitObserver;
+use pgoutbox_admin::reshard::{self, ReshardOptions};
+use pgoutbox_config::{Config, MAX_SHARDS, PostgresConfig, Secret};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
 
 use super::admin_url::warn_of_other_server;
 use super::init::ConsoleObserver;
 use super::{ConfigArgs, duration, runtime};
-use crate::admin::init::InitObserver;
-use crate::admin::reshard::{self, ReshardOptions};
-use crate::config::{Config, MAX_SHARDS, PostgresConfig, Secret};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 
 const EXAMPLES: &str = "\
 Creates the new shards, waits until the current ones have no parked events and have caught up, hands the outbox over in

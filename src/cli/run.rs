@@ -16,6 +16,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use pgoutbox_admin::init::{InitObserver, InitOptions, PendingAnswer, SkipNotice};
+use pgoutbox_admin::trial::{TrialEffect, TrialPlan, create_missing_table};
+use pgoutbox_config::{Config, FLEET_FILE, FleetMember, Secret};
+use pgoutbox_primitives::advice::{self, INIT, RUN};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::stderr::{self, Stderr};
+use pgoutbox_relay::{LastingState, Options, Relay};
+use pgoutbox_service::backend::AnyBackend;
+use pgoutbox_service::process::Service;
+use pgoutbox_service::signals::{self, ControlRequest, SecondStop};
+use pgoutbox_service::{child_link, http, supervisor};
+use pgoutbox_sinks::start_sink;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -24,17 +36,6 @@ use super::init::{self, ConsoleObserver, ExistingRowsAction};
 use super::prompt::{self, Answer};
 use super::token::web_ui_link;
 use super::{ConfigArgs, panic_hook, runtime};
-use crate::admin::init::{InitObserver, InitOptions, PendingAnswer, SkipNotice};
-use crate::admin::trial::{TrialEffect, TrialPlan, create_missing_table};
-use crate::config::{Config, FLEET_FILE, FleetMember, Secret};
-use crate::primitives::advice::{self, INIT, RUN};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::stderr::{self, Stderr};
-use crate::relay::{LastingState, Options, Relay};
-use crate::service::backend::AnyBackend;
-use crate::service::process::Service;
-use crate::service::signals::{self, ControlRequest, SecondStop};
-use crate::service::{child_link, http, supervisor};
 
 /// How long a new slot may wait for open transactions.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -309,7 +310,7 @@ async fn run_relay(
 
     let lasting = Arc::new(LastingState::default());
     let backend = AnyBackend::new(config, &lasting)?;
-    let relay = Relay::new(config.clone(), backend, lasting, options)?;
+    let relay = Relay::new(config.clone(), backend, start_sink, lasting, options)?;
     let service = Service::start(&relay, trial_listener).await?;
     let can_reload = config.file.is_some();
     let (control_sender, mut control_requests) = signals::channel();

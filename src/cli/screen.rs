@@ -7,10 +7,11 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::{escape, escape_lines, terminal_size, truncate_with_ellipsis};
+pub(super) use pgoutbox_service::status::{StatusLine, Tone};
+
 use super::output_failure;
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::{escape, escape_lines, terminal_size, truncate_with_ellipsis};
-pub(super) use crate::service::status::{StatusLine, Tone};
 
 /// Moves the cursor to the upper left corner.
 const CURSOR_HOME: &str = "\x1b[H";
@@ -23,33 +24,6 @@ const CLEAR_LINE: &str = "\x1b[K";
 /// Clears from the cursor to the end of the screen.
 const CLEAR_BELOW: &str = "\x1b[J";
 const CLEAR_ALL: &str = "\x1b[2J";
-
-/// The width of the label column, in characters.
-const LABEL_WIDTH: usize = 12;
-
-impl StatusLine {
-    /// Renders the label and the text, truncated to `columns` characters and without a newline.
-    /// `colour` enables ANSI colors.
-    pub(crate) fn render(&self, colour: bool, columns: usize) -> String {
-        let label = self.label.map_or_else(String::new, |label| format!("{label:LABEL_WIDTH$}"));
-        // The text can come from rows or servers, and must not be able to move the cursor.
-        let text = self.text.replace(['\n', '\t'], " ");
-        let text = truncate_with_ellipsis(&escape(&text), columns.saturating_sub(label.len()));
-
-        // These are the ANSI codes for green, yellow and red.
-        let ansi_code = match self.tone {
-            Tone::Good => 32,
-            Tone::Warning => 33,
-            Tone::Bad => 31,
-            Tone::Plain => 0,
-        };
-        if colour && ansi_code > 0 {
-            format!("{label}\x1b[{ansi_code}m{text}\x1b[0m")
-        } else {
-            label + &text
-        }
-    }
-}
 
 /// Prints blocks of lines on standard output.
 #[derive(Debug)]

@@ -12,6 +12,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use pgoutbox_admin::shards::slot_statistics;
+use pgoutbox_config::{Config, FleetConfig, Secret, SourceMode};
+use pgoutbox_net::http_client::RelayPeer;
+use pgoutbox_primitives::advice;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_service::status::{StatusSnapshot, short_status_lines, slot_summary, status_lines};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -24,12 +30,6 @@ use super::identity::ExpectedRelay;
 use super::screen::{Screen, StatusLine, print, print_note};
 use super::token::{TokenSource, web_ui_link, with_token};
 use super::{ConfigArgs, output_failure, print_failure, runtime};
-use crate::admin::shards::slot_statistics;
-use crate::config::{Config, FleetConfig, Secret, SourceMode};
-use crate::net::http_client::RelayPeer;
-use crate::primitives::advice;
-use crate::primitives::failure::Failure;
-use crate::service::status::{StatusSnapshot, short_status_lines, slot_summary, status_lines};
 
 /// The address of a relay that does not set `http.listen`.
 const DEFAULT_RELAY_URL: &str = "http://127.0.0.1:7432";

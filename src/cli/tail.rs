@@ -11,20 +11,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use pgoutbox_admin::tail::{Tail, start};
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_net::registry;
+use pgoutbox_outbox::Transaction;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::source::Change;
+use pgoutbox_relay::source::Source as _;
+use pgoutbox_routing::Router;
 use tokio::time::timeout;
 use tracing::info;
 
 use self::event::{TailFilter, TailedEvent};
 use super::screen::{Screen, print};
 use super::{ConfigArgs, duration, output_failure, runtime};
-use crate::admin::tail::{Tail, start};
-use crate::config::{Config, PostgresConfig};
-use crate::net::registry;
-use crate::outbox::Transaction;
-use crate::primitives::failure::Failure;
-use crate::relay::source::Change;
-use crate::relay::source::Source as _;
-use crate::routing::Router;
 
 const EXAMPLES: &str = "\
 Reads through a temporary slot, which retains WAL until the command exits. It does not affect the relay, its

@@ -7,17 +7,17 @@
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pgoutbox_admin::token::read_stored_token;
+use pgoutbox_config::{Config, Credentials, RelayAccess, Secret, SourceConfig};
+use pgoutbox_net::http_client::RelayPeer;
+use pgoutbox_primitives::advice::RUN;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::instances::StoredToken;
+use pgoutbox_service::status::{SourceIdentity, StatusSnapshot};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoint::{configured_relay, fetch_status};
-use crate::admin::token::read_stored_token;
-use crate::config::{Config, Credentials, RelayAccess, Secret, SourceConfig};
-use crate::net::http_client::RelayPeer;
-use crate::primitives::advice::RUN;
-use crate::primitives::failure::Failure;
-use crate::relay::instances::StoredToken;
-use crate::service::status::{SourceIdentity, StatusSnapshot};
 
 /// How long to wait for the database. A command that only reads continues without the token, and
 /// should not keep an operator waiting during an outage.

@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{ArgGroup, Args};
+use pgoutbox_admin::trace::{
+    EventOutcome, EventState, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
+};
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_service::status::ProblemKind;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use super::parked::RelayClient;
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, output_failure, runtime};
-use crate::admin::trace::{
-    EventOutcome, EventState, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
-};
-use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::Failure;
-use crate::relay::control::ParkedRequest;
-use crate::service::status::ProblemKind;
 
 /// How long to try to get the running relay's token, which takes a login to the database.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(3);

@@ -14,16 +14,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use pgoutbox_admin::verify::migration::{MigrationReport, MigrationRequest, compare};
+use pgoutbox_admin::verify::{self, VerifyReport, verify};
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::escape;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::screen::{Screen, StatusLine, print};
 use super::{ConfigArgs, output_failure, runtime};
-use crate::admin::verify::migration::{MigrationReport, MigrationRequest, compare};
-use crate::admin::verify::{self, VerifyReport, verify};
-use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::escape;
 
 const EXAMPLES: &str = "\
 Kafka only. The command is read-only and safe to use while the relay runs. Tables are scanned in short queries,

@@ -7,16 +7,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use pgoutbox_admin::wait::{WaitOutcome, diagnose, wait};
+use pgoutbox_config::Config;
+use pgoutbox_primitives::advice::{RESUME, STATUS};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_duration;
+use pgoutbox_service::status::{ProblemKind, StatusSnapshot};
 
 use super::screen::print;
 use super::token::configured_status;
 use super::{ConfigArgs, duration, output_failure, runtime};
-use crate::admin::wait::{WaitOutcome, diagnose, wait};
-use crate::config::Config;
-use crate::primitives::advice::{RESUME, STATUS};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_duration;
-use crate::service::status::{ProblemKind, StatusSnapshot};
 
 /// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);

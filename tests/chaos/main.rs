@@ -39,9 +39,6 @@
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod actions;
 mod brokers;
 mod checkpoints;
@@ -73,13 +70,13 @@ mod writer;
 use std::process::ExitCode;
 use std::thread;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
-
 use common::Result;
 use options::Options;
+use parking_lot::Mutex;
+use pgoutbox_testkit::common;
 use postgres::ClusterTemplates;
 use report::Totals;
+use tokio::time::Instant;
 
 fn main() -> Result<ExitCode> {
     // Prove that the checks can fail, before relying on them.

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use pgoutbox::internals::config::AlertRule;
+use pgoutbox_config::AlertRule;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

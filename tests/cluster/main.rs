@@ -17,9 +17,6 @@
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod options;
 mod report;
 mod server;
@@ -38,6 +35,7 @@ use std::process::ExitCode;
 
 use common::{Result, http};
 use options::Options;
+use pgoutbox_testkit::common;
 
 fn main() -> ExitCode {
     let result = Options::from_env().and_then(|options| {

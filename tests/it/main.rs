@@ -1,13 +1,10 @@
-//! The integration tests, which run against real servers. They form one binary, so that they share
-//! servers and build output.
+//! The end-to-end tests, which run the `pgoutbox` binary against real servers. They form one
+//! program, so that they share servers and build output, and they use none of the product's code.
+//! The script `dev/test` provides the binary and the servers, and `tests/kit` the fixtures.
 //!
-//! `support` starts servers and relays and connects to them, with the utilities in `common`.
-//! `checker` writes a known history of events and checks their delivery. The other modules are
-//! tests. The script `dev/test` provides the servers.
-//!
-//! Most test modules are named after the folder of `src` that they cover. `harness` tests the test
-//! utilities themselves, and `release` covers what concerns a release as a whole, such as upgrades
-//! from earlier versions.
+//! Most test modules are named after the layer that they cover. `harness` tests the fixtures
+//! themselves, and `release` covers what concerns a release as a whole, such as upgrades from
+//! earlier versions.
 
 // A test should panic with a backtrace as soon as something unexpected happens.
 #![allow(
@@ -19,11 +16,9 @@
     reason = "tests panic and print on purpose"
 )]
 
-#[path = "../common/mod.rs"]
-mod common;
 #[macro_use]
-mod support;
-mod checker;
+extern crate pgoutbox_testkit;
+
 mod harness;
 mod routing;
 mod sink;
@@ -35,3 +30,5 @@ mod service;
 mod cli;
 mod fleet;
 mod release;
+
+use pgoutbox_testkit::{checker, common, support};

@@ -1,4 +1,4 @@
-//! Tests the PostgreSQL backend: connections, streaming and polling, stored state, background jobs
+//! Tests the PostgreSQL backend: streaming and polling, stored state, background jobs
 //! and monitoring.
 //!
 //! The tests share these conventions:
@@ -20,7 +20,6 @@
 //!   If the function's closure returns `Err`, that value is the progress so far, and the wait times
 //!   out once it stops changing.
 
-pub(crate) mod connection;
 pub(crate) mod monitor;
 pub(crate) mod source;
 pub(crate) mod large_transactions;
@@ -30,13 +29,11 @@ mod page_sizes;
 mod prepared_statements;
 pub(crate) mod server_changes;
 mod column_changes;
-pub(crate) mod parked_table;
 pub(crate) mod state_format;
 pub(crate) mod progress;
 pub(crate) mod redaction;
 mod resend;
 pub(crate) mod cleaning;
 pub(crate) mod receipts;
-pub(crate) mod fuzz_seeds;
 pub(crate) mod shards;
 pub(crate) mod schedule;

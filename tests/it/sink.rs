@@ -1,6 +1,7 @@
 //! Tests delivery to each kind of sink: Kafka, RabbitMQ, HTTP, NATS, SQS and SNS.
 //!
-//! Besides one module for each kind, there are these:
+//! `tests/components` runs the Kafka and RabbitMQ sinks on their own. Besides `http` and `nats`,
+//! there are these modules:
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -17,8 +18,6 @@
 //! | `degraded` | Tests destinations that hang, throttle or fail for some keys |
 //! | `last_record` | Tests that each key's last record is its newest event, even after redeliveries |
 //! | `no_duplicates` | Tests that a takeover does not send events that Kafka already has |
-//! | `driver` | Provides the fixture that runs one real sink without a database |
-//! | `outbox` | Provides the fixture for a whole relay: an outbox table, and a configuration with one sink |
 //!
 //! `database.insert(aggregate_type, key, n)` commits event number `n`, with the payload `{"n": n}`.
 //! `topics.create` takes a name, a partition count, a replication factor and topic settings.
@@ -35,19 +34,9 @@
 //! A test's webhook chooses each status with `respond_with`: 204 accepts the event, 422 rejects it
 //! permanently, and `HANG` never answers. `read(n)` returns the accepted requests after the first
 //! `n`, whereas `requests()` counts all attempts.
-//!
-//! A `SinkDriver` takes the relay's place, and numbers the pushed events from 0. It lists the
-//! delivered events in `acked`, the rejected ones in `poison`, and each attempt that may be retried
-//! in `returned`. In a *reset*, the sink hands back all events in flight, which `recall_in_flight`
-//! requests and `resets` counts. `blocked_code` returns the error code of a blocked destination, or
-//! of the whole sink for `None`. A *probe* starts a sink as `pgoutbox check` does. A `Poison`
-//! failure blames the event, a `Fixable` one needs an operator, and a `Transient` one may end
-//! without help.
 
-pub(crate) mod kafka_sink;
 mod kafka_pool;
 mod kafka_retention;
-pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
 pub(crate) mod auto_creation;
 pub(crate) mod subscribers;
@@ -57,9 +46,7 @@ mod amazon_scripted;
 mod conformance;
 mod deduplication;
 mod degraded;
-mod driver;
 mod http;
 mod last_record;
 mod nats;
 mod no_duplicates;
-mod outbox;

@@ -9,9 +9,11 @@
 use std::fmt;
 use std::ops::Range;
 
-use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::parked::ParkedState;
-use pgoutbox::internals::relay::{FinalOutcome, ParkedRequest, ReceiptBatch, StoreJob};
+use pgoutbox_outbox::Position;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_relay::receipt::{FinalOutcome, ReceiptBatch};
+use pgoutbox_relay::store::StoreJob;
 
 use crate::actions::{Broker, Kind, MAX_ATTEMPTS, NO_KEY, Setting};
 use crate::coverage::{Exemption, Reached};

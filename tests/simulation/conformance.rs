@@ -23,14 +23,14 @@
 mod cassandra;
 mod subjects;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::parked::{
-    ParkedEvent, ParkedPage, ParkedState, PendingDeadLetter, Place, Refusal,
-};
-use pgoutbox::internals::relay::{ParkedRequest, StoreAnswer, StoreContent, StoreJob};
-use pgoutbox::internals::routing::DeadLetterCause;
-use pgoutbox::internals::timestamp::Timestamp;
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedPage, ParkedState, PendingDeadLetter, Refusal};
+use pgoutbox_relay::store::{StoreAnswer, StoreContent, StoreJob};
+use pgoutbox_routing::DeadLetterCause;
 
 use self::subjects::StoreUnderTest;
 use crate::actions::{Key, Kind, NO_KEY};

@@ -7,12 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pgoutbox::internals::config::{Config, SourceConfig};
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::metrics::Metrics;
-use pgoutbox::internals::outbox::{
-    Column, ColumnHold, OutboxEvent, Shape, Transaction, Tuple, Value,
-};
+use pgoutbox_config::{Config, SourceConfig};
+use pgoutbox_outbox::{Column, ColumnHold, OutboxEvent, Shape, Transaction, Tuple, Value};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::metrics::Metrics;
 
 use crate::actions::{Broker, Key, Kind, MAX_ATTEMPTS, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::routing::Routing;

@@ -12,10 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::resend::{
-    IncompleteCause, IncompleteEdit, IncompleteEntry, ResendJob, ResendRow,
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_jobs::resend::machine::ResendRow;
+use pgoutbox_postgres_store::extra_row::incomplete::{
+    IncompleteCause, IncompleteEdit, IncompleteEntry,
 };
+use pgoutbox_postgres_store::resend_job::ResendJob;
 
 use crate::actions::{Broker, Key, Kind, TOPIC_COUNT, Topic};
 use crate::checks::{Checked, ensure};

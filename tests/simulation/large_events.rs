@@ -3,7 +3,7 @@
 
 #![allow(clippy::enum_glob_use, reason = "histories are written as the simulation prints them")]
 
-use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
+use pgoutbox_primitives::sabotage::{Fault, THREAD_FAULT};
 
 use crate::actions::{Action::*, Broker::*, Kind::*};
 use crate::regressions::replay;

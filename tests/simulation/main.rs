@@ -77,8 +77,6 @@ mod session;
 mod shrink;
 mod postgres;
 
-#[path = "../common/shared_servers.rs"]
-mod shared_servers;
 mod attempt_limit;
 mod batching;
 mod catch_up;
@@ -98,6 +96,8 @@ mod sabotage;
 
 use std::collections::{BTreeMap, HashSet};
 use std::{env, thread};
+
+use pgoutbox_testkit::common::shared_servers;
 
 use self::actions::{Action, History};
 use self::coverage::{Coverage, Situation};

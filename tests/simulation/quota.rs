@@ -10,17 +10,18 @@ use std::time::Duration;
 use std::{iter, mem};
 
 use parking_lot::Mutex;
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::failure::{Failure, FailureKind, FailureScope};
-use pgoutbox::internals::outbox::{Tuple, Value};
-use pgoutbox::internals::relay::{
-    Batch, Core, Dispatch, Effects, Health, Input, Journal, Now, Pipeline, Storage, TICK_INTERVAL,
-};
-use pgoutbox::internals::routing::RoutedEvent;
-use pgoutbox::internals::sink::{
+use pgoutbox_config::Config;
+use pgoutbox_outbox::{Tuple, Value};
+use pgoutbox_primitives::failure::{Failure, FailureKind, FailureScope};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::backend::Storage;
+use pgoutbox_relay::core::{Core, Dispatch, Effects, Input, Now, Pipeline, TICK_INTERVAL};
+use pgoutbox_relay::source::{Batch, Health};
+use pgoutbox_relay::status::journal::Journal;
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::{
     Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient, SinkUpdate,
 };
-use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
 
 use crate::actions::Kind;

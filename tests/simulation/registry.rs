@@ -10,11 +10,9 @@
 
 use std::sync::Arc;
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::schema::{
-    Framing, JsonSchema, Schema, SchemaTexts, SchemaVersion, Subjects,
-};
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_schema::{Framing, JsonSchema, Schema, SchemaTexts, SchemaVersion, Subjects};
 use tokio::time::Instant;
 
 const ENCRYPTED_ID: u32 = 3;

@@ -14,17 +14,18 @@ mod waits;
 
 use std::collections::BTreeSet;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::parked::TableName;
-use pgoutbox::internals::relay::{
-    Input, MAX_RESEND_UPDATES, ResendOrder, ResendUpdate, WatchRequest,
+use pgoutbox_postgres_jobs::resend::machine::{
+    ListLimits, ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep, RowList,
+    SelectedTable,
 };
-use pgoutbox::internals::resend::{
-    IncompleteEntry, JobState, ListLimits, ReadRow, ResendJob, ResendKey, ResendLayout,
-    ResendLimits, ResendMachine, ResendRow, ResendStep, RowList, SelectedTable, TableLayout,
-};
-use pgoutbox::internals::routing::ordering_hash;
-use pgoutbox::internals::timestamp::Timestamp;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::extra_row::incomplete::IncompleteEntry;
+use pgoutbox_postgres_store::resend_job::{JobState, ResendJob, ResendLayout, TableLayout};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::core::Input;
+use pgoutbox_relay::resend::{MAX_RESEND_UPDATES, ResendOrder, ResendUpdate, WatchRequest};
+use pgoutbox_routing::ordering_hash;
 use tokio::sync::{mpsc, oneshot};
 
 use self::waits::{Awaited, PendingStep};

@@ -28,7 +28,7 @@
 //! | `Receipt`, `DeadLetter` | A receipt is missing or false, or a dead letter is sent to its original destination |
 //! | `Drain` | The relay does not finish its work after all faults have ended |
 
-use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
+use pgoutbox_primitives::sabotage::{Fault, THREAD_FAULT};
 
 use crate::actions::{Action, Broker, ConfigEdit, Degradation, History, Kind, Loss, Setting};
 use crate::checks::Check;

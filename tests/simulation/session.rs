@@ -21,15 +21,19 @@ use std::iter;
 use std::mem::discriminant;
 use std::time::Duration;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::parked::{ParkedState, Place};
-use pgoutbox::internals::relay::{
-    Batch, BudgetState, Core, Effects, Health, Input, ParkedRequest, Pipeline, ResendOrder,
-    RetainedLog, SessionEnd, Storage, StoreAnswer, StoreJob, TICK_INTERVAL,
-};
-use pgoutbox::internals::replication::Window;
-use pgoutbox::internals::sink::Pace;
+use pgoutbox_outbox::Place;
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::backend::Storage;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_relay::core::{Core, Effects, Input, Pipeline, SessionEnd, TICK_INTERVAL};
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_relay::resend::ResendOrder;
+use pgoutbox_relay::source::{Batch, Health, RetainedLog};
+use pgoutbox_relay::status::state::BudgetState;
+use pgoutbox_relay::store::{StoreAnswer, StoreJob};
+use pgoutbox_sink::Pace;
 
 use crate::actions::{Action, Broker, Execution, Kind, Setting};
 use crate::checks::{Check, Checked, Violation, ensure};

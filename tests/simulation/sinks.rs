@@ -43,10 +43,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pgoutbox::internals::failure::{Failure, FailureClass};
-use pgoutbox::internals::outbox::Role;
-use pgoutbox::internals::routing::RoutedEvent;
-use pgoutbox::internals::sink::{
+use pgoutbox_outbox::Role;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::{
     Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Mailbox, Outcome, Pace, Recall, SessionNews,
     SinkClient, SinkUpdate,
 };

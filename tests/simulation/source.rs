@@ -9,10 +9,10 @@
 
 use std::ops::Range;
 
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::outbox::{OutboxEvent, Position, Transaction};
-use pgoutbox::internals::parked::Place;
-use pgoutbox::internals::relay::{Change, ReadFrom};
+use pgoutbox_outbox::Place;
+use pgoutbox_outbox::{OutboxEvent, Position, Transaction};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::source::{Change, ReadFrom};
 
 use crate::actions::{Key, Kind, Topic};
 use crate::fixtures::{row, transaction};

@@ -13,16 +13,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::outbox::{Position, Tuple, Value};
-use pgoutbox::internals::parked::{
-    Assignment, ParkedEvent, ParkedFilter, ParkedPage, ParkedQueueSummary, ParkedState, Place,
-    Refusal, Rerouter, SelectedEvent,
+use pgoutbox_config::Config;
+use pgoutbox_outbox::Place;
+use pgoutbox_outbox::{Position, Tuple, Value};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_relay::parked::{
+    Assignment, ParkedEvent, ParkedFilter, ParkedPage, ParkedQueueSummary, ParkedState, Refusal,
+    Rerouter, SelectedEvent,
 };
-use pgoutbox::internals::relay::{
-    ParkOutcome, ParkedRequest, ReceiptBatch, ReceiptKey, StoreAnswer, StoreContent, StoreJob,
-};
+use pgoutbox_relay::receipt::{ReceiptBatch, ReceiptKey};
+use pgoutbox_relay::store::{ParkOutcome, StoreAnswer, StoreContent, StoreJob};
 
 /// The WAL of the server that has the store.
 pub trait Log {

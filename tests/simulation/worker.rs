@@ -11,10 +11,11 @@
 
 use std::collections::VecDeque;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::outbox::Value;
-use pgoutbox::internals::parked::{ParkedEvent, ParkedState};
-use pgoutbox::internals::relay::{ParkedRequest, StoreAnswer, StoreJob};
+use pgoutbox_outbox::Value;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState};
+use pgoutbox_relay::store::{StoreAnswer, StoreJob};
 
 use crate::actions::Execution;
 use crate::coverage::Reached;

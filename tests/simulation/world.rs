@@ -9,11 +9,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
-use pgoutbox::internals::sink::kafka::tails::IdHeaders;
-use pgoutbox::internals::sink::{LaneLimit, Sink};
-use pgoutbox::internals::timestamp::Timestamp;
+use pgoutbox_config::Config;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::core::{Dispatch, Now, Pipeline};
+use pgoutbox_relay::status::journal::Journal;
+use pgoutbox_sink::{LaneLimit, Sink};
+use pgoutbox_sink_kafka::tails::IdHeaders;
 use tokio::time::Instant;
 
 use crate::actions::{Action, Broker, ConfigEdit, History, Kind, Setting};

@@ -4,11 +4,12 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_config::ConfigError;
+
 use super::class;
 use super::form::{Candidate, FileContents, NO_LOCATION};
 use super::options::{CONNECTOR_CLASS_OPTION, Options};
 use super::worker::Worker;
-use crate::config::ConfigError;
 
 /// How many connectors an error lists, and how many skipped parts of the file the summary lists.
 const MAX_LISTED_ITEMS: usize = 20;

@@ -37,7 +37,7 @@ const CONVERTER_SHORT_NAMES: [(&str, &str, Option<&str>); 8] = [
 
 /// The converter that a flag such as `--key-converter` selects.
 #[derive(Clone, Debug)]
-pub(crate) struct ConverterChoice {
+pub struct ConverterChoice {
     class: String,
     /// The value for the converter's `schemas.enable` option, or `None` to leave it unset.
     schemas_enable: Option<&'static str>,
@@ -45,7 +45,7 @@ pub(crate) struct ConverterChoice {
 
 impl ConverterChoice {
     /// Parses a short name, such as `json`, or a class name.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         match CONVERTER_SHORT_NAMES.iter().find(|(short, ..)| short.eq_ignore_ascii_case(text)) {
             Some(&(_, class, has_schemas)) => {
                 Ok(Self { class: class.to_owned(), schemas_enable: has_schemas })

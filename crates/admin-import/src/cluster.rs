@@ -6,37 +6,36 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::ConfigError;
+
 use super::configuration::{self, Imported, WindowSize};
 use super::connector::DebeziumConnector;
 use super::form::{FileContents, NO_LOCATION};
 use super::request::ImportRequest;
 use super::{choice, class};
-use crate::config::ConfigError;
 
 /// The reference that replaces a password which is not copied.
 const SHARED_PASSWORD: &str = "${env:PGPASSWORD}";
 
 #[derive(Debug)]
-pub(crate) struct ImportedCluster {
+pub struct ImportedCluster {
     /// The connectors in the order of the file, followed by the parts that could not be read.
-    pub(crate) connectors: Vec<ClusterConnector>,
+    pub connectors: Vec<ClusterConnector>,
     /// Whether connectors with different passwords now read the same environment variable.
-    pub(crate) has_merged_passwords: bool,
+    pub has_merged_passwords: bool,
 }
 
 #[derive(Debug)]
-pub(crate) struct ClusterConnector {
+pub struct ClusterConnector {
     /// What to call it in a message, such as ``connector 2 (`orders`)``. The number is the one
     /// that `--connector` takes.
-    pub(crate) label: String,
+    pub label: String,
     /// The relay's name and configuration, or why the connector is skipped.
-    pub(crate) relay: Result<(String, Imported), ConfigError>,
+    pub relay: Result<(String, Imported), ConfigError>,
 }
 
 /// Converts all connectors in the request's input. Fails only if an input as a whole is unusable.
-pub(crate) fn debezium_cluster(
-    request: &ImportRequest<'_>,
-) -> Result<ImportedCluster, ConfigError> {
+pub fn debezium_cluster(request: &ImportRequest<'_>) -> Result<ImportedCluster, ConfigError> {
     let workers = request.read_workers()?;
     let in_file = |error: ConfigError| error.in_file(request.input.file);
     let mut contents = FileContents::parse(request.input.text).map_err(in_file)?;

@@ -1,12 +1,13 @@
 //! Assembles the configuration file of one connector, for `pgoutbox import`.
 
+use pgoutbox_config::ConfigError;
+
 use super::connector::DebeziumConnector;
 use super::event_router::EventRouter;
 use super::source::{self, Slot};
 use super::summary::Summary;
 use super::yaml::{self, Mapping};
 use super::{kafka, masks, needless, other_sink, rabbitmq, reference, route, tables};
-use crate::config::ConfigError;
 
 /// The indentation of a top-level YAML comment.
 const NO_INDENT: usize = 0;
@@ -16,11 +17,11 @@ const NO_INDENT: usize = 0;
 const MAX_NAME_CHARS: usize = 54;
 
 #[derive(Debug)]
-pub(crate) struct Imported {
+pub struct Imported {
     /// The text of the generated configuration file.
-    pub(crate) yaml: String,
+    pub yaml: String,
     /// The differences and assumptions to tell the user about, on standard error.
-    pub(crate) summary: Summary,
+    pub summary: Summary,
 }
 
 /// The size of the imported relay's window.

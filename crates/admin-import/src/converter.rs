@@ -3,13 +3,14 @@
 //!
 //! Encodings that pgoutbox cannot reproduce are recorded as differences.
 
+use pgoutbox_config::Converter;
+use pgoutbox_outbox::Role;
+
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
 use super::event_router::{EventRouter, FieldTarget};
 use super::reference;
 use super::yaml::{Mapping, Node};
-use crate::config::Converter;
-use crate::outbox::Role;
 
 /// How a part of a record is encoded.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! kind.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DifferenceKind {
+pub enum DifferenceKind {
     /// The import had to guess how Debezium encodes the records.
     AssumedEncoding,
     /// The Avro settings cannot be reproduced exactly.
@@ -44,7 +44,7 @@ pub(crate) enum DifferenceKind {
 
 impl DifferenceKind {
     /// Every kind, with its name for `--accept`.
-    pub(crate) const ALL: [(Self, &str); 17] = [
+    pub const ALL: [(Self, &str); 17] = [
         (Self::AssumedEncoding, "assumed-encoding"),
         (Self::Avro, "avro"),
         (Self::CloudEvents, "cloudevents"),
@@ -64,7 +64,7 @@ impl DifferenceKind {
         (Self::Transforms, "transforms"),
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(it, _)| *it == self).map_or("", |(_, name)| name)
     }
 }

@@ -1,10 +1,11 @@
 //! Reads the settings of a connector's outbox EventRouter transform, for `pgoutbox import`: which
 //! columns it uses, and where in the record it puts them.
 
+use pgoutbox_config::{ConfigError, Location};
+use pgoutbox_outbox::Role;
+
 use super::connector::{DebeziumConnector, Setting};
 use super::regex_router::RegexRouter;
-use crate::config::{ConfigError, Location};
-use crate::outbox::Role;
 
 const POSTGRES_CONNECTOR_CLASS: &str = "io.debezium.connector.postgresql.PostgresConnector";
 const EVENT_ROUTER_CLASS: &str = "io.debezium.transforms.outbox.EventRouter";

@@ -21,11 +21,11 @@ mod tree;
 
 use std::sync::LazyLock;
 
+use pgoutbox_config::{ConfigError, Location};
 use regex::Regex;
 
 use super::options::Options;
 use super::worker::Worker;
-use crate::config::{ConfigError, Location};
 
 /// How deeply forms may be nested. Deeper text is not read.
 const MAX_DEPTH: usize = 5;

@@ -1,7 +1,8 @@
 //! Provides the fuzz target for `pgoutbox import`, which `fuzz/` and `tests/fuzz.rs` run.
 
+use pgoutbox_config::scalars;
+
 use super::{ImportRequest, Input, debezium as import};
-use crate::config::scalars;
 
 /// A shorter password could appear in the output by chance, as a part of another word.
 const MIN_CHECKED_PASSWORD_BYTES: usize = 8;

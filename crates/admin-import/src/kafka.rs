@@ -4,12 +4,13 @@
 mod login;
 mod certificates;
 
+use pgoutbox_config::ConfigError;
+
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
 use super::reference::{ImportedValue, translate_value, variable_for};
 use super::worker::EXACTLY_ONCE_OPTION;
 use super::yaml::Mapping;
-use crate::config::ConfigError;
 
 /// The prefixes of producer properties in Kafka Connect and in Debezium Server.
 const PRODUCER_PREFIXES: [&str; 2] = ["producer.override.", "sink.kafka.producer."];

@@ -66,16 +66,16 @@ pub mod fuzz;
 #[cfg(test)]
 mod tests;
 
-use crate::config::ConfigError;
-pub(crate) use class::ConverterChoice;
-pub(crate) use cluster::{ClusterConnector, debezium_cluster};
-pub(crate) use configuration::Imported;
+pub use class::ConverterChoice;
+pub use cluster::{ClusterConnector, debezium_cluster};
+pub use configuration::Imported;
 use configuration::WindowSize;
-pub(crate) use difference::DifferenceKind;
-pub(crate) use request::{ImportRequest, Input};
+pub use difference::DifferenceKind;
+use pgoutbox_config::ConfigError;
+pub use request::{ImportRequest, Input};
 
 /// Converts the Debezium connector in the request's input.
-pub(crate) fn debezium(request: &ImportRequest<'_>) -> Result<Imported, ConfigError> {
+pub fn debezium(request: &ImportRequest<'_>) -> Result<Imported, ConfigError> {
     let connector = request.connector()?;
     configuration::convert(&connector, WindowSize::Default)
         .map_err(|error| error.in_file(request.input.file))

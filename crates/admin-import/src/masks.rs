@@ -3,12 +3,13 @@
 //! Debezium applies these `column.…` options before the EventRouter sees the row. pgoutbox has no
 //! equivalent, and would send the original value.
 
+use pgoutbox_config::{ConfigError, compile_regex};
+use pgoutbox_outbox::Role;
+
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::EventRouter;
 use super::table_list::unquoted_lowercase;
 use super::tables::Tables;
-use crate::config::{ConfigError, compile_regex};
-use crate::outbox::Role;
 
 /// The limit on the options that mask, truncate, include or exclude columns.
 const MAX_OPTIONS: usize = 100;

@@ -3,8 +3,9 @@
 
 use std::cell::Cell;
 
+use pgoutbox_config::{ConfigError, Location, Scalar};
+
 use super::form::NO_LOCATION;
-use crate::config::{ConfigError, Location, Scalar};
 
 /// The limit on the options of one connector or worker. Debezium has about 200.
 const MAX_OPTIONS: usize = 1_000;

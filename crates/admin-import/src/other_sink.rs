@@ -3,12 +3,13 @@
 //! The import refuses such a sink unless `--set sink.type=` removes it. It then writes a Kafka sink
 //! as a placeholder for the user to replace, and a route that sends the server's message bodies.
 
+use pgoutbox_config::ConfigError;
+
 use super::connector::DebeziumConnector;
 use super::event_router::EventRouter;
 use super::form::NO_LOCATION;
 use super::options::{Options, Setting};
 use super::summary::Summary;
-use crate::config::ConfigError;
 
 /// The option that selects the sink. Only Debezium Server has it.
 pub(super) const SINK_TYPE_OPTION: &str = "sink.type";

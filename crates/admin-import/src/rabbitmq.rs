@@ -1,13 +1,14 @@
 //! Converts Debezium Server's RabbitMQ options to a `rabbitmq` sink and a route's destination, for
 //! `pgoutbox import`.
 
+use pgoutbox_config::{ConfigError, percent_decode};
+
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
 use super::reference::{
     ImportedValue, secret_reference, translate_for_template, translate_for_url, translate_value,
 };
 use super::yaml::{Mapping, Node};
-use crate::config::{ConfigError, percent_decode};
 
 const PREFIX: &str = "sink.rabbitmq.";
 

@@ -9,6 +9,8 @@
 
 use std::path::Path;
 
+use pgoutbox_config::ConfigError;
+
 use super::class::{self, ConverterChoice};
 use super::connector::DebeziumConnector;
 use super::form::{Candidate, FileContents, NO_LOCATION};
@@ -17,7 +19,6 @@ use super::other_sink::{self, SINK_TYPE_OPTION};
 use super::summary::Summary;
 use super::worker::{CONVERTER_OPTIONS, EXACTLY_ONCE_OPTION, Worker};
 use super::{choice, reference};
-use crate::config::ConfigError;
 
 /// The limit on the entries of a list option, such as `transforms`.
 const MAX_ENTRIES: usize = 100;
@@ -26,23 +27,23 @@ const MAX_ENTRIES: usize = 100;
 const MAX_REGEX_BYTES: usize = 4 << 10;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Input<'a> {
-    pub(crate) text: &'a str,
+pub struct Input<'a> {
+    pub text: &'a str,
     /// The path to show in errors, or `None` for standard input.
-    pub(crate) file: Option<&'a Path>,
+    pub file: Option<&'a Path>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ImportRequest<'a> {
-    pub(crate) input: Input<'a>,
+pub struct ImportRequest<'a> {
+    pub input: Input<'a>,
     /// The name or number of a connector in the input.
-    pub(crate) connector: Option<&'a str>,
+    pub connector: Option<&'a str>,
     /// The `--worker` file, which replaces any worker in `input`.
-    pub(crate) worker: Option<Input<'a>>,
+    pub worker: Option<Input<'a>>,
     /// The converter flags for the key, the value and the headers, in that order.
-    pub(crate) converters: [Option<ConverterChoice>; 3],
+    pub converters: [Option<ConverterChoice>; 3],
     /// The names and values from `--set`, which replace the connector's options.
-    pub(crate) overrides: &'a [(String, String)],
+    pub overrides: &'a [(String, String)],
 }
 
 impl ImportRequest<'_> {

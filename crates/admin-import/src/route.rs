@@ -4,6 +4,8 @@
 //!
 //! A placement's *alias* is the name of its header or envelope field.
 
+use pgoutbox_config::ConfigError;
+
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, converters, encoding};
 use super::difference::DifferenceKind;
@@ -11,7 +13,6 @@ use super::event_router::{EventRouter, FieldTarget, Placement};
 use super::topic::topic;
 use super::yaml::{Mapping, Node};
 use super::{rabbitmq, reference};
-use crate::config::ConfigError;
 
 /// The settings of a route, and the comments to write above it.
 #[derive(Debug, Default)]

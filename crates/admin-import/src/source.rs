@@ -4,6 +4,9 @@
 //! The relay adopts Debezium's slot and publication if it can, so that it continues where the
 //! connector has stopped. Otherwise `previous_slot` names that slot, whose backlog `init` keeps.
 
+use pgoutbox_config::ConfigError;
+use pgoutbox_outbox::Role;
+
 use super::connector::{DebeziumConnector, Setting};
 use super::database;
 use super::event_router::EventRouter;
@@ -13,8 +16,6 @@ use super::table_list::expansion_error;
 use super::tables::Tables;
 use super::topic::topic;
 use super::yaml::{Mapping, Node, with_suggested_retention};
-use crate::config::ConfigError;
-use crate::outbox::Role;
 
 /// The output plugin that pgoutbox requires. Debezium's default is `decoderbufs`.
 const PLUGIN: &str = "pgoutput";

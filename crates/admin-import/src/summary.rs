@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use pgoutbox_primitives::terminal::escape;
+
 use super::difference::DifferenceKind;
-use crate::primitives::terminal::escape;
 
 /// The report of one import. Each sentence is printed once, in the order in which it was recorded.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Summary {
+pub struct Summary {
     /// Environment variables that the configuration needs.
     variables: Vec<String>,
     assumptions: Vec<String>,
@@ -20,7 +21,7 @@ pub(crate) struct Summary {
 
 impl Summary {
     /// Returns the names of the recorded kinds of differences, except the `accepted` ones.
-    pub(crate) fn unaccepted(&self, accepted: &[DifferenceKind]) -> BTreeSet<&'static str> {
+    pub fn unaccepted(&self, accepted: &[DifferenceKind]) -> BTreeSet<&'static str> {
         let kinds = self.strict_violations.iter().map(|(_, kind)| *kind);
         kinds.filter(|kind| !accepted.contains(kind)).map(DifferenceKind::name).collect()
     }

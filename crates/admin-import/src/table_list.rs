@@ -6,10 +6,11 @@
 
 use std::collections::HashSet;
 
+use pgoutbox_config::ConfigError;
+
 use super::connector::{DebeziumConnector, Setting};
 use super::names::{ExpansionError, MAX_NAMES, expand_regex};
 use super::reference::translate_value;
-use crate::config::ConfigError;
 
 /// PostgreSQL's limit on the length of a name.
 const MAX_IDENTIFIER_BYTES: usize = 63;

@@ -4,6 +4,7 @@
 //! in doubt, the import therefore either fails or keeps the table. `init` reports a kept table that
 //! is not an outbox.
 
+use pgoutbox_config::{ConfigError, compile_regex};
 use regex::Regex;
 
 use super::class::is_field_value_predicate;
@@ -12,7 +13,6 @@ use super::event_router::EventRouter;
 use super::names::expand_regex;
 use super::reference::substitute_defaults;
 use super::table_list::{expand_table_list, qualified_names, unquoted_lowercase};
-use crate::config::{ConfigError, compile_regex};
 
 const TABLE_LIST_OPTIONS: [&str; 2] = ["table.include.list", "table.whitelist"];
 

@@ -17,9 +17,10 @@ mod options;
 mod other_sinks;
 mod workers;
 
+use pgoutbox_config::{ColumnConfig, SourceConfig};
+use pgoutbox_config::{Config, SinkConfig, TokenSource};
+
 use super::*;
-use crate::config::{ColumnConfig, SourceConfig};
-use crate::config::{Config, SinkConfig, TokenSource};
 
 /// Imports `text` without any flags. `file` is the path to show in errors.
 fn import_text(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError> {
@@ -74,7 +75,7 @@ fn import_error(text: &str) -> String {
 }
 
 fn examples_folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin/import/examples")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/examples")
 }
 
 fn import_example(name: &str) -> String {
@@ -145,7 +146,7 @@ fn comparable_settings(config: &Config) -> String {
 /// name in `connectors`.
 #[test]
 fn imported_connectors_match_their_equivalent_configurations() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../connectors");
     let mut compared_connectors = 0;
     for entry in fs::read_dir(folder.join("debezium")).unwrap() {
         let path = entry.unwrap().path();

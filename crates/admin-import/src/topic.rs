@@ -7,12 +7,13 @@
 //!
 //! A placeholder that names no capture group may be a reference to a variable, such as `${STAGE}`.
 
+use pgoutbox_config::{ConfigError, compile_regex};
+use pgoutbox_outbox::Role;
+
 use super::event_router::EventRouter;
 use super::reference;
 use super::regex_router::RegexRouter;
 use super::yaml::{Mapping, Node};
-use crate::config::{ConfigError, compile_regex};
-use crate::outbox::Role;
 
 const DEFAULT_REPLACEMENT: &str = "outbox.event.${routedByValue}";
 

@@ -1,8 +1,9 @@
 //! Reads a Kafka Connect worker's settings for `pgoutbox import`, and applies those that a
 //! connector inherits: the converters and the producer's properties.
 
+use pgoutbox_config::{ConfigError, Scalar, Tree};
+
 use super::options::{Options, Setting};
-use crate::config::{ConfigError, Scalar, Tree};
 
 pub(super) const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 

@@ -3,9 +3,8 @@
 //! Short maps and lists stay on one line, and entries can have comments. Keys and values are quoted
 //! where necessary, so that any text is read back unchanged.
 
+use pgoutbox_primitives::terminal::{escape, is_unprintable};
 use serde_json::json;
-
-use crate::primitives::terminal::{escape, is_unprintable};
 
 /// The width at which comments wrap. A single long word or value can exceed it.
 const MAX_LINE_CHARS: usize = 100;
@@ -269,11 +268,11 @@ fn is_plain(text: &str, context: ScalarContext) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::scalars;
+    use pgoutbox_primitives::special_text;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::scalars;
-    use crate::primitives::special_text;
 
     #[test]
     fn scalars_are_quoted_only_where_necessary() {

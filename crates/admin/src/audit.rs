@@ -3,20 +3,23 @@
 //!
 //! An operator can *accept* unaccounted rows, which gives them a receipt without sending them.
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{RenewedSession, Settings, renew_after};
+use pgoutbox_postgres_jobs::audit::Audit;
+use pgoutbox_postgres_store::receipts::schema::ReceiptAccess;
+use pgoutbox_postgres_store::receipts::{self, UnaccountedRow};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::{Disposition, FinalOutcome, Receipts};
+
 use super::connection;
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{RenewedSession, Settings, renew_after};
-use crate::postgres::jobs::audit::Audit;
-use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::receipts::{self, UnaccountedRow};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Disposition, FinalOutcome, Receipts};
 
 const APPLICATION_NAME: &str = "pgoutbox audit";
 
 /// Prepares an audit. Fails unless the relay's database role can use the receipts.
+#[boxed]
 pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
     // A relay without a slot name is temporary, and stores no receipts.
     if config.source.slot.is_none() {
@@ -41,6 +44,7 @@ pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
 
 /// Gives these rows a receipt, so that retention may delete them although they may never have been
 /// sent.
+#[boxed]
 pub async fn accept(
     audit: &mut Audit,
     rows: &[UnaccountedRow],

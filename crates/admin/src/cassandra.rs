@@ -1,7 +1,7 @@
 //! Implements the commands for a Cassandra source. They return the same report types as
 //! PostgreSQL's, for `cli` to print.
 //!
-//! The module `crate::cassandra` defines the backend's terms.
+//! The module `pgoutbox_cassandra` defines the backend's terms.
 //!
 //! This file has `init`, `check`, `clean` and `drop`, and each submodule serves the command of its
 //! name.
@@ -15,6 +15,23 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_cassandra::listing::BucketHead;
+use pgoutbox_cassandra::offset::Offset;
+use pgoutbox_cassandra::outbox::{Bucket, Outbox, Projection, Row, RowId};
+use pgoutbox_cassandra::preflight::{Check, GroupConnection, Outcome};
+use pgoutbox_cassandra::retention::{self, CleanedTopic};
+use pgoutbox_cassandra::setup::{self, SetupOptions};
+use pgoutbox_cassandra::teardown::Teardown;
+use pgoutbox_config::{CassandraConfig, Config};
+use pgoutbox_outbox::Transaction;
+use pgoutbox_primitives::advice::{CLEAN, DROP};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::cleaning::{CleaningReport, KeepReason, UndeletedRows};
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_report::teardown::DropStep;
+use pgoutbox_routing::{Routed, Router};
+
 pub use self::audit::GroupAudit;
 pub use self::parked::ParkedEvents;
 pub use self::resend::GroupResends;
@@ -22,21 +39,6 @@ pub(super) use self::wait::WrittenRows;
 use super::check::RowSample;
 use super::drop::DropOptions;
 use super::init::{InitObserver, InitOptions};
-use crate::cassandra::listing::BucketHead;
-use crate::cassandra::offset::Offset;
-use crate::cassandra::outbox::{Bucket, Outbox, Projection, Row, RowId};
-use crate::cassandra::preflight::{Check, GroupConnection, Outcome};
-use crate::cassandra::retention::{self, CleanedTopic};
-use crate::cassandra::setup::{self, SetupOptions};
-use crate::cassandra::teardown::Teardown;
-use crate::config::{CassandraConfig, Config};
-use crate::outbox::Transaction;
-use crate::primitives::advice::{CLEAN, DROP};
-use crate::primitives::failure::Failure;
-use crate::report::cleaning::{CleaningReport, KeepReason, UndeletedRows};
-use crate::report::finding::{Finding, Level};
-use crate::report::teardown::DropStep;
-use crate::routing::{Routed, Router};
 
 /// The most buckets from which `check` reads a row for its sample.
 const MAX_SAMPLED_BUCKETS: usize = 50;
@@ -74,6 +76,7 @@ pub fn script(cassandra: &CassandraConfig, options: &InitOptions) -> Result<Stri
 
 /// Runs `pgoutbox init`. Each step is reported to `observer` as a verb and the object that it
 /// applies to.
+#[boxed(?Send)]
 pub async fn init(
     cassandra: &CassandraConfig,
     options: &InitOptions,
@@ -167,6 +170,7 @@ async fn sample_rows(
 
 /// Deletes the expired rows, and returns one report per topic. `keep` overrides the configured
 /// retention period.
+#[boxed]
 pub async fn clean(
     cassandra: &CassandraConfig,
     keep: Option<Duration>,
@@ -205,6 +209,7 @@ pub struct GroupDrop {
 }
 
 impl GroupDrop {
+    #[boxed]
     pub async fn plan(cassandra: &CassandraConfig, options: &DropOptions) -> Result<Self, Failure> {
         reject_postgres_options([
             ("--url", options.url.is_some()),
@@ -242,6 +247,7 @@ impl GroupDrop {
         Err(failure.fix(fix))
     }
 
+    #[boxed]
     pub async fn apply(&self) -> Result<(), Failure> {
         self.check()?;
         let Some(teardown) = &self.teardown else { return Ok(()) };

@@ -26,27 +26,27 @@ mod schemas;
 mod sinks;
 mod rows;
 
-pub use kafka::compacted_topics;
-pub(super) use sinks::RowSample;
-
-pub use crate::postgres::preflight::login::check_replication_connection;
-
 use std::time::Duration;
 
-use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
-use crate::net::tls::{expired_certificate_failure, server_config};
-use crate::outbox::Shape;
-use crate::postgres::client::{Settings, SqlSession, SslMode};
-use crate::postgres::preflight::{
+pub use kafka::compacted_topics;
+use pgoutbox_config::{Config, PostgresConfig, SourceConfig, SourceMode};
+use pgoutbox_net::tls::{expired_certificate_failure, server_config};
+use pgoutbox_outbox::Shape;
+pub use pgoutbox_postgres::preflight::login::check_replication_connection;
+use pgoutbox_postgres::preflight::{
     Context, Preflight, PreflightPurpose, adapt_fixes_to_provider, make_fixes_send_existing_rows,
     polling, preflight,
 };
-use crate::postgres::table::CatalogCache;
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, drop_consequences_of_holds};
+use pgoutbox_postgres_client::{Settings, SqlSession, SslMode};
+use pgoutbox_postgres_table::CatalogCache;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, drop_consequences_of_holds};
+pub(super) use sinks::RowSample;
 
 /// Runs all checks. Problems are returned as findings, so this fails only if the configuration
 /// cannot be used.
+#[boxed]
 pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
     let (source_findings, sample) = match &config.source {
         SourceConfig::Postgres(source) => check_postgres(&config.for_postgres(source)).await?,

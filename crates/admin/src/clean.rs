@@ -5,17 +5,19 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig, RetentionConfig, TableConfig};
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_jobs::retention::{CleanedTable, Cleaning, CleaningMethod, CleaningStep};
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::advice::CLEAN;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
+use pgoutbox_report::cleaning::CleaningReport;
 use tokio::time::{Instant, sleep};
 
 use super::connection;
-use crate::config::{Config, PostgresConfig, RetentionConfig, TableConfig};
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::jobs::retention::{CleanedTable, Cleaning, CleaningMethod, CleaningStep};
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::advice::CLEAN;
-use crate::primitives::failure::Failure;
-use crate::report::cleaning::CleaningReport;
 
 /// How long to wait before retrying while a relay is cleaning the same table. The relay yields to
 /// this command.
@@ -46,10 +48,11 @@ pub enum CleanEvent<'a> {
 type CleanObserver<'a> = &'a mut dyn FnMut(CleanEvent<'_>) -> Result<(), Failure>;
 
 /// Selects the tables that have a retention period; `keep` overrides it for all tables.
-pub async fn plan(
-    config: &Config<PostgresConfig>,
+#[boxed]
+pub async fn plan<'a>(
+    config: &'a Config<PostgresConfig>,
     keep: Option<Duration>,
-) -> Result<CleanPlan<'_>, Failure> {
+) -> Result<CleanPlan<'a>, Failure> {
     if config.source.slot.is_none() {
         return Err(Failure::configuration(
             "`clean` requires `source.postgres.slot` to determine which rows are processed",
@@ -117,7 +120,7 @@ impl CleanPlan<'_> {
             }
 
             if let Some(warning) = &table.warning {
-                tracing::warn!(fix = warning.known_fix(), "{warning}");
+                log::warn!(fix = warning.known_fix(), "{warning}");
             }
 
             let mut cleaning = Cleaning::begin(session, &config.source, table, dry_run).await?;

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig, Secret};
+use pgoutbox_postgres::preflight::check_server;
+use pgoutbox_postgres_client::{Settings, SqlSession, connect};
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_store::{format, shards};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use tokio::time::timeout;
-
-use crate::config::{Config, PostgresConfig, Secret};
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::preflight::check_server;
-use crate::postgres::replication::slot;
-use crate::postgres::store::{format, shards};
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// The timeout for [`other_server_warning`]. It limits the delay if the configured address is
 /// unreachable from the administrator's machine.
@@ -60,6 +60,7 @@ pub(super) async fn open_for_slots(
 /// Returns a warning if the administrator's `url` leads to another server than the configuration
 /// does, such as production instead of staging. Different addresses can lead to one server, so
 /// there is no warning unless both answer.
+#[boxed]
 pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret) -> Option<String> {
     let relay = Settings::from_config(config).ok()?;
     let admin = admin_settings(&relay, Some(url)).ok()?;

@@ -10,17 +10,19 @@
 mod frameworks;
 mod guess;
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_outbox::Role;
+use pgoutbox_postgres::preflight::{check_server, large_object};
+use pgoutbox_postgres::setup::discovery::{self, FoundOutbox, FoundServer};
+use pgoutbox_postgres_client::{self as client, Settings, SqlSession};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::NamedRelay;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_report::finding::{Finding, Level};
+
 pub use self::guess::{Guess, RabbitMqColumns, has_default_columns};
 use super::trial::describe_relay;
-use crate::config::SourceMode;
-use crate::outbox::Role;
-use crate::postgres::client::{self, Settings, SqlSession};
-use crate::postgres::preflight::{check_server, large_object};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::setup::discovery::{self, FoundOutbox, FoundServer};
-use crate::postgres::store::NamedRelay;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::report::finding::{Finding, Level};
 
 /// The roles that the default route needs.
 pub const STANDARD_ROLES: [Role; 4] =
@@ -37,6 +39,7 @@ pub struct Catalog {
 impl Catalog {
     /// Connects, and fails unless the server supports polling. With `accepts_standby`, a standby
     /// server passes too.
+    #[boxed]
     pub async fn open(settings: &Settings, accepts_standby: bool) -> Result<Self, Failure> {
         let session = client::connect(settings, "pgoutbox").await?;
         let polling_check = check_server(&session, settings, SourceMode::Table).await?;
@@ -53,11 +56,13 @@ impl Catalog {
     }
 
     /// Reads the server's version and `wal_level`, and the TLS version of the connection.
+    #[boxed]
     pub async fn server(&self) -> Result<FoundServer, Failure> {
         discovery::describe_server(&self.session).await
     }
 
     /// Chooses a name for a relay that the user has not named.
+    #[boxed]
     pub async fn default_name(&self, dbname: &str, mode: SourceMode) -> Result<String, Failure> {
         match mode {
             SourceMode::Wal => discovery::free_slot_name(&self.session, dbname).await,
@@ -67,6 +72,7 @@ impl Catalog {
 
     /// Describes the relay that is stored under `name`, if there is one and the connected database
     /// role may read it.
+    #[boxed]
     pub async fn existing_relay(&self, name: &str) -> Result<Option<String>, Failure> {
         Ok(match NamedRelay::find(&self.session, name).await? {
             NamedRelay::Found { deployment, .. } => Some(describe_relay(name, &deployment)),
@@ -76,18 +82,21 @@ impl Catalog {
 
     /// Finds the tables that are most likely outboxes. The configuration's default table comes
     /// first.
+    #[boxed]
     pub async fn outboxes(&self) -> Result<Vec<FoundOutbox>, Failure> {
         let candidates = discovery::candidates(&self.session, &guess::candidate_columns()).await?;
         Ok(guess::likeliest_outboxes(candidates))
     }
 
     /// Finds the tables whose `schema.table` is exactly `table`, with or without quotes.
+    #[boxed]
     pub async fn tables_named(&self, table: &str) -> Result<Vec<FoundOutbox>, Failure> {
         discovery::tables_named(&self.session, table).await
     }
 
     /// Finds an existing publication that the relay could use for `table` without altering that
     /// publication.
+    #[boxed]
     pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {
         discovery::reusable_publication(&self.session, table).await
     }

@@ -14,17 +14,19 @@ mod trial;
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::{Config, FleetMember, PostgresConfig, Secret, Shard};
+use pgoutbox_postgres::setup::teardown::{self, RelayToDrop};
+use pgoutbox_postgres_client::{HasSqlState as _, Settings, SqlSession, SqlState, connect};
+use pgoutbox_postgres_store::extra_row::incomplete;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_postgres_store::{StoredState, deployment, resend_job, shards};
+use pgoutbox_primitives::advice::DROP;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::teardown::DropStep;
+
 pub use self::trial::plan_trial;
 use super::connection::{self, admin_settings};
-use crate::config::{Config, FleetMember, PostgresConfig, Secret, Shard};
-use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState, connect};
-use crate::postgres::setup::teardown::{self, RelayToDrop};
-use crate::postgres::store::extra_row::incomplete;
-use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{StoredState, deployment, resend_job, shards};
-use crate::primitives::advice::DROP;
-use crate::primitives::failure::Failure;
-use crate::report::teardown::DropStep;
 
 pub struct DropOptions {
     /// The administrator's URL; without it, the relay's role connects.
@@ -75,6 +77,7 @@ impl DropPlan {
 
 /// Whether the slot of `member` belongs to another file of its directory, so that `member` has
 /// nothing to drop.
+#[boxed]
 pub async fn is_copy(source: &PostgresConfig, member: &FleetMember) -> Result<bool, Failure> {
     let Some(slot) = &source.slot else { return Ok(false) };
     let session = connect(&Settings::from_source(source)?, "pgoutbox drop").await?;
@@ -84,6 +87,7 @@ pub async fn is_copy(source: &PostgresConfig, member: &FleetMember) -> Result<bo
 }
 
 /// Determines which objects to drop and which to keep.
+#[boxed]
 pub async fn plan(
     config: &Config<PostgresConfig>,
     options: DropOptions,
@@ -296,6 +300,7 @@ async fn find_relays_to_drop(
 
 /// Drops the objects if the plan passes [`DropPlan::check`]. Returns a further step if a
 /// concurrent drop has left the schema unused.
+#[boxed]
 pub async fn apply(plan: &DropPlan) -> Result<Option<DropStep>, Failure> {
     plan.check()?;
     teardown::execute(&plan.session, plan.slot_session.as_ref(), &plan.steps)

@@ -7,16 +7,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres::preflight::slot_incompatibility;
+use pgoutbox_postgres_client::{HasSqlState as _, Settings, SqlSession, SqlState, connect};
+use pgoutbox_postgres_replication::slot::{self, CreatedSlot, Holder};
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::{RelayView, StateTransaction, lease, record_slot};
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::connection;
-use crate::config::PostgresConfig;
-use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState, connect};
-use crate::postgres::preflight::slot_incompatibility;
-use crate::postgres::replication::slot::{self, CreatedSlot, Holder};
-use crate::postgres::state::Source;
-use crate::postgres::store::{RelayView, StateTransaction, lease, record_slot};
-use crate::primitives::failure::Failure;
 
 /// How often to check whether another backend has released the slot.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -14,19 +14,20 @@ pub mod inbox;
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig, Secret, SourceMode};
+use pgoutbox_postgres::preflight::with_existing_flags;
+use pgoutbox_postgres::setup::migration::{migration, schedule_migration};
+use pgoutbox_postgres::setup::script::{ScriptOptions, script};
+pub use pgoutbox_postgres::setup::subscribers::script as subscriber_script;
+use pgoutbox_postgres_client::{HasSqlState as _, Settings, SqlState};
+pub use pgoutbox_postgres_store::SkipNotice;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use tokio::sync::oneshot;
 
 pub(super) use self::database::{PendingStep, prepare_pending_shards};
 use super::connection::admin_settings;
-use crate::config::{Config, PostgresConfig, Secret, SourceMode};
-use crate::postgres::client::{HasSqlState as _, Settings, SqlState};
-use crate::postgres::preflight::with_existing_flags;
-use crate::postgres::setup::migration::{migration, schedule_migration};
-use crate::postgres::setup::script::{ScriptOptions, script};
-pub use crate::postgres::setup::subscribers::script as subscriber_script;
-pub use crate::postgres::store::SkipNotice;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// The options of `init` and `run --init`.
 #[derive(Clone, Debug, Default)]
@@ -161,6 +162,7 @@ pub fn plan<'a>(
 }
 
 /// Creates the missing objects and reports each object that it creates, finds or grants.
+#[boxed(?Send)]
 pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
     let result = Box::pin(database::run_steps(plan, observer)).await;
     result

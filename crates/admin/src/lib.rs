@@ -29,7 +29,6 @@ pub mod check;
 pub mod validate;
 pub mod route_test;
 pub mod verify;
-pub mod import;
 pub mod discover;
 mod replication;
 pub mod trial;

@@ -3,14 +3,16 @@
 
 mod listing;
 
+use pgoutbox_config::{Config, PostgresConfig, SourceConfig};
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_store::parked;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState};
+use pgoutbox_report::parked::{NO_SLOT_FIX, ParkedEventSummary, ParkedRow};
+
 use super::connection;
-use crate::config::{Config, PostgresConfig, SourceConfig};
-use crate::outbox::Place;
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::store::parked::{self};
-use crate::primitives::failure::Failure;
-use crate::relay::parked::{ParkedFilter, ParkedState};
-use crate::report::parked::{NO_SLOT_FIX, ParkedEventSummary, ParkedRow};
 
 /// The parked events of one relay, or of a set of shards.
 pub enum ParkedTable {
@@ -60,6 +62,7 @@ impl ParkedTable {
     /// Returns a page of the events that match `filter` and are in one of `states`, ordered by
     /// place. The page begins after the place `after`, if any. It can exceed `limit`, as
     /// [`truncate_page`] explains.
+    #[boxed]
     pub async fn find(
         &self,
         filter: &ParkedFilter,
@@ -84,6 +87,7 @@ impl ParkedTable {
 
     /// Fails if one of the filter's event IDs matches events of several outbox tables within a
     /// shard.
+    #[boxed]
     pub async fn check_unambiguous(
         &self,
         filter: &ParkedFilter,
@@ -104,6 +108,7 @@ impl ParkedTable {
 
     /// Returns the complete parked rows with the event ID `id`. `table` restricts them to one
     /// outbox table.
+    #[boxed]
     pub async fn show(&self, id: &str, table: Option<String>) -> Result<Vec<ParkedRow>, Failure> {
         let filter = ParkedFilter { ids: vec![id.to_owned()], table, ..ParkedFilter::default() };
         match self {

@@ -8,18 +8,20 @@ mod confirmation;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use self::confirmation::{Confirmation, SinkState, until_confirmed};
-use super::connection;
-use crate::config::{
+use pgoutbox_config::{
     Config, PostgresConfig, RejectionPolicy, SinkConfig, SourceMode, TargetConfig,
 };
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::store::extra_row::pause::StoredPauses;
-use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{format, no_relay_failure};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::{EndedPause, Pause, Pauses};
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_store::extra_row::pause::StoredPauses;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_postgres_store::{format, no_relay_failure};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::pause::{EndedPause, Pause, Pauses};
+
+pub use self::confirmation::{Confirmation, SinkState, until_confirmed};
+use super::connection;
 
 const APPLICATION_NAME: &str = "pgoutbox pause";
 const MAX_PAUSE_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -67,6 +69,7 @@ pub struct PauseChange {
 }
 
 /// Stores a pause, without waiting for the relays. An invalid request is a configuration failure.
+#[boxed]
 pub async fn pause(config: &Config, request: &PauseRequest) -> Result<PauseChange, Failure> {
     let (postgres, set) = require_stored_state(config)?;
     validate(request)?;
@@ -106,6 +109,7 @@ pub async fn pause(config: &Config, request: &PauseRequest) -> Result<PauseChang
 }
 
 /// Removes the selected pauses, without waiting for the relays.
+#[boxed]
 pub async fn resume(config: &Config, request: &ResumeRequest) -> Result<PauseChange, Failure> {
     let (postgres, set) = require_stored_state(config)?;
     validate_text(&request.operator)?;

@@ -10,25 +10,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connection::{self, admin_settings};
-use super::due_slot::DueSlot;
-use super::table_filter::unknown_table_failure;
-use crate::config::{Config, PostgresConfig, Secret, SourceMode};
-use crate::postgres::client::{Settings, SqlSession, functions};
-use crate::postgres::preflight::slot_incompatibility;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::{publication, slot};
-use crate::postgres::setup::live;
-use crate::postgres::state::{Repair, Selection, Source, State};
-use crate::postgres::store::receipts::current_receipt_horizon;
-use crate::postgres::store::{
+use pgoutbox_config::{Config, PostgresConfig, Secret, SourceMode};
+use pgoutbox_postgres::preflight::slot_incompatibility;
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_client::{Settings, SqlSession, functions};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_replication::{publication, slot};
+use pgoutbox_postgres_state::{Repair, Selection, Source, State};
+use pgoutbox_postgres_store::receipts::current_receipt_horizon;
+use pgoutbox_postgres_store::{
     PendingEvents, RelayView, SkipNotice, SkippedRows, StateTransaction, TableGap, UnprocessedRows,
     format, shards, tables_with_event,
 };
-use crate::postgres::table::{Progress, Table};
-use crate::primitives::advice::{CHECK, INIT, RECOVER, RESEND};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use pgoutbox_postgres_table::{Progress, Table};
+use pgoutbox_primitives::advice::{CHECK, INIT, RECOVER, RESEND};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+
+use super::connection::{self, admin_settings};
+use super::due_slot::DueSlot;
+use super::table_filter::unknown_table_failure;
 
 /// The reason that is stored with each table that this command pins.
 const PIN_REASON: &str = "`recover` requested a backfill";
@@ -116,10 +118,11 @@ struct RecoveryRequest {
 
 /// Validates the options, and predicts their effect by applying them to a copy of the state. Stores
 /// nothing.
-pub async fn plan(
-    config: &Config<PostgresConfig>,
+#[boxed]
+pub async fn plan<'a>(
+    config: &'a Config<PostgresConfig>,
     options: RecoverOptions,
-) -> Result<RecoverPlan<'_>, Failure> {
+) -> Result<RecoverPlan<'a>, Failure> {
     let source = &config.source;
     let settings = Settings::from_config(config)?;
     let Some(name) = &source.slot else {

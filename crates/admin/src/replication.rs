@@ -1,13 +1,14 @@
 //! Checks whether a database role can use logical replication. If it cannot, `run --url` and `tail`
 //! fall back to the preview, before they have created anything.
 
+use pgoutbox_config::{Config, PostgresConfig, SourceMode};
+use pgoutbox_postgres::preflight::{self, Context};
+use pgoutbox_postgres_client::{self as client, Settings};
+use pgoutbox_postgres_table::CatalogCache;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level, Remedy};
+
 use super::check;
-use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{self, Settings};
-use crate::postgres::preflight::{self, Context};
-use crate::postgres::table::CatalogCache;
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level, Remedy};
 
 /// Returns why the database role of `config` cannot stream from a new slot, with the fix, or `None`
 /// if it can. `config` must be in WAL mode.

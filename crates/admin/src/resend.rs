@@ -14,33 +14,35 @@ mod repair;
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::{Config, PostgresConfig, SinkConfig, TargetConfig};
+use pgoutbox_outbox::OutboxEvent;
+use pgoutbox_postgres_client::functions::{parse_time, wal_end};
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_jobs::resend::{
+    self, ResendFilter, ResendJob, ResendTable, ResendTotals, SelectedRow,
+};
+use pgoutbox_postgres_store::extra_row::incomplete;
+use pgoutbox_postgres_store::extra_row::incomplete::IncompleteEntry;
+use pgoutbox_postgres_store::resend_job::ResendLayout;
+use pgoutbox_postgres_store::{StoredState, parked};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::advice::{INIT, RESEND};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::parked::ParkedQueueSummary;
+use pgoutbox_report::resend::{MAX_LISTED_REASONS, ResendProgress, ResendStatus};
+use pgoutbox_routing::{Destination, ResendRedirect, Router, ordering_hash};
+
 pub use self::forecast::{DestinationCount, ResendForecast};
 use self::history::note_on_previous;
 use self::parked_key::ParkedKeyOutcome;
 use self::redirect::has_default_keys;
 use super::connection;
 use super::table_filter::unknown_table_failure;
-use crate::admin::check::compacted_topics;
-use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig};
-use crate::outbox::OutboxEvent;
-use crate::postgres::client::functions::{parse_time, wal_end};
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::jobs::resend::{
-    self, ResendFilter, ResendJob, ResendTable, ResendTotals, SelectedRow,
-};
-use crate::postgres::store::extra_row::incomplete;
-use crate::postgres::store::extra_row::incomplete::IncompleteEntry;
-use crate::postgres::store::resend_job::ResendLayout;
-use crate::postgres::store::{StoredState, parked};
-use crate::postgres::table::Table;
-use crate::primitives::advice::{INIT, RESEND};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
-use crate::relay::parked::ParkedQueueSummary;
-use crate::report::resend::{MAX_LISTED_REASONS, ResendProgress, ResendStatus};
-use crate::routing::{Destination, ResendRedirect, Router, ordering_hash};
+use crate::check::compacted_topics;
 
 /// The events to resend and their destination; see `pgoutbox resend --help`.
 #[derive(Default)]
@@ -70,6 +72,7 @@ pub struct ResendOptions {
 }
 
 /// Where a backend keeps resend requests.
+#[expect(async_fn_in_trait, reason = "a command runs on one thread, so no future must be `Send`")]
 pub trait ResendStore {
     /// The backend's form of a validated request, which `plan` builds and `apply` stores.
     type Request;
@@ -125,6 +128,7 @@ pub struct ResendJobs {
 }
 
 impl ResendJobs {
+    #[boxed]
     pub async fn open(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let with_slot_name =
             |shard: Config<PostgresConfig>| Some((shard.source.slot.clone()?, shard));

@@ -12,21 +12,22 @@ mod validate;
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig, Secret, Shard, SourceMode};
+use pgoutbox_postgres::setup::teardown::{self, RelayToDrop};
+use pgoutbox_postgres_client::{HasSqlState as _, Settings, SqlSession, SqlState};
+use pgoutbox_postgres_store::extra_row::pause::StoredPauses;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_postgres_store::shards::{self, Handover};
+use pgoutbox_postgres_store::{format, no_relay_failure};
+use pgoutbox_primitives::advice::RESUME;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::teardown::DropStep;
 use tokio::time::sleep;
 
 use super::connection::{self, admin_settings};
 use super::init::{self, InitObserver, InitOptions, PendingStep};
-use crate::config::{Config, PostgresConfig, Secret, Shard, SourceMode};
-use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
-use crate::postgres::setup::teardown::{self, RelayToDrop};
-use crate::postgres::store::extra_row::pause::StoredPauses;
-use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::shards::{self, Handover};
-use crate::postgres::store::{format, no_relay_failure};
-use crate::primitives::advice::RESUME;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::unit::counted;
-use crate::report::teardown::DropStep;
 
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -63,6 +64,7 @@ pub struct ReshardPlan<'a> {
 
 /// Validates the change. Creates nothing. Returns `None` if the relay does not exist and `options`
 /// allow that.
+#[boxed]
 pub async fn plan<'a>(
     config: &'a Config<PostgresConfig>,
     options: &'a ReshardOptions,

@@ -9,14 +9,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
+use pgoutbox_config::route_test::{RouteTest, SampleKind, SampleValue};
+use pgoutbox_config::{Config, ConfigError, Inspection};
+use pgoutbox_outbox::Transaction;
+use pgoutbox_routing::{Destination, Routed, RoutedEvent, Router};
+use pgoutbox_schema::RecordPart;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::config::route_test::{RouteTest, SampleKind, SampleValue};
-use crate::config::{Config, ConfigError, Inspection};
-use crate::outbox::Transaction;
-use crate::routing::{Destination, Routed, RoutedEvent, Router};
-use crate::schema::RecordPart;
 
 #[derive(Debug, Serialize)]
 pub struct TestResult {
@@ -215,8 +214,9 @@ fn compare(expected: &SampleValue, actual: Option<&Bytes>) -> Option<FieldDiffer
 #[cfg(test)]
 mod tests {
 
+    use pgoutbox_config::route_test::parse;
+
     use super::*;
-    use crate::config::route_test::parse;
 
     const ROW: &str = "{id: 7, aggregate_type: order, aggregate_id: a, paid: true, created_at: '2026-01-01T01:00:00+01:00', payload: {total: '1', n: 1}}";
 

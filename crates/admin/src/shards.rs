@@ -1,16 +1,19 @@
 //! Reads the stored state of a set of shards, and the server's replication slots, for `pgoutbox
 //! status`. Both come from the database, so no relay needs to be running.
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres::monitor::{SlotStatistics, read_slots};
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::shards;
+use pgoutbox_postgres_store::shards::members::SetStatus;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 use super::connection;
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::Settings;
-use crate::postgres::monitor::{SlotStatistics, read_slots};
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::shards;
-use crate::postgres::store::shards::members::SetStatus;
-use crate::primitives::failure::Failure;
 
 /// Returns the set's status, and the number of parked events of each shard, in shard order.
+#[boxed]
 pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec<u64>), Failure> {
     let session =
         connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox status")
@@ -32,6 +35,7 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
 
 /// Returns the statistics of the server's replication slots, or `None` if reading them fails or
 /// times out.
+#[boxed]
 pub async fn slot_statistics(config: &Config<PostgresConfig>) -> Option<Vec<SlotStatistics>> {
     let read = async { read_slots(&Settings::from_config(config).ok()?).await.ok() };
     tokio::time::timeout(std::time::Duration::from_secs(5), read).await.ok().flatten()

@@ -1,10 +1,11 @@
 //! Refuses a `--table` that names an unknown table, so that a typo is not mistaken for a table
 //! without events.
 
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState};
+
 use super::parked::ParkedTable;
-use crate::config::Config;
-use crate::primitives::failure::Failure;
-use crate::relay::parked::{ParkedFilter, ParkedState};
 
 /// Fails unless the table `name` is configured or has stored events, which outlive their table.
 /// [`ParkedTable::open`] explains `refresh`, which a configured table does not need.

@@ -4,21 +4,22 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
+use pgoutbox_postgres::backend::{PostgresSource, UncomparedTables};
+use pgoutbox_postgres::preflight::{PreflightPurpose, preflight};
+use pgoutbox_postgres_client::{self as client, Settings};
+use pgoutbox_postgres_source::budget::SlotBudget;
+use pgoutbox_postgres_source::preview::Preview;
+use pgoutbox_postgres_source::wal::{Subscription, Wal};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::source::Batch;
 use tokio::sync::mpsc;
 
 use super::replication;
-use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
-use crate::postgres::backend::{PostgresSource, UncomparedTables};
-use crate::postgres::client::{self, Settings};
-use crate::postgres::preflight::{PreflightPurpose, preflight};
-use crate::postgres::source::budget::SlotBudget;
-use crate::postgres::source::preview::Preview;
-use crate::postgres::source::wal::{Subscription, Wal};
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::window::Window;
-use crate::relay::source::Batch;
 
 /// An open source, and the channel on which it sends its batches of events.
 pub struct Tail {
@@ -30,6 +31,7 @@ pub struct Tail {
 
 /// Starts to read. If `unconfirmed` is set, it starts at the relay's first unconfirmed event, and
 /// otherwise it reads only new events.
+#[boxed]
 pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result<Tail, Failure> {
     // A relay is identified by the name of its slot.
     let relay_to_follow = if unconfirmed { config.source.slot.clone() } else { None };

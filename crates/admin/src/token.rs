@@ -1,12 +1,14 @@
 //! Reads the token that a relay has stored, with which commands use its HTTP endpoint.
 
-use crate::config::SourceConfig;
-use crate::postgres::client::{Settings, connect};
-use crate::postgres::store::extra_row::token;
-use crate::primitives::failure::Failure;
-use crate::relay::instances::StoredToken;
+use pgoutbox_config::SourceConfig;
+use pgoutbox_postgres_client::{Settings, connect};
+use pgoutbox_postgres_store::extra_row::token;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::instances::StoredToken;
 
 /// Returns the token in the database of `source`, or `None` if no relay has stored one there.
+#[boxed]
 pub async fn read_stored_token(source: &SourceConfig) -> Result<Option<StoredToken>, Failure> {
     match source {
         SourceConfig::Postgres(source) => {
@@ -15,9 +17,10 @@ pub async fn read_stored_token(source: &SourceConfig) -> Result<Option<StoredTok
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            use crate::cassandra::store::{registry::Registry, token};
+            use pgoutbox_cassandra::store::registry::Registry;
+            use pgoutbox_cassandra::store::token;
 
-            let client = crate::cassandra::client::Client::connect(source).await?;
+            let client = pgoutbox_cassandra::client::Client::connect(source).await?;
             let registry = Registry::new(&client, source);
             if registry.group(&source.group).await?.is_none() {
                 return Ok(None);

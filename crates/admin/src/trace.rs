@@ -26,7 +26,22 @@ mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tracing::warn;
+use pgoutbox_config::{Config, PostgresConfig, unquoted_table_name};
+use pgoutbox_outbox::{Place, Role};
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_jobs::schedule::ScheduleTable;
+use pgoutbox_postgres_store::receipts::schema::ReceiptAccess;
+use pgoutbox_postgres_store::receipts::{
+    AuditStore, KnownTables, ReceiptSource, SourceIndex, UnaccountedRow, WantedReceipt,
+    find_receipts,
+};
+use pgoutbox_postgres_store::{RelayView, parked};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::ParkedAnswer;
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState, qualified_name};
+use pgoutbox_relay::receipt::ReceiptKey;
 
 pub use self::answer::{EventState, Trace, TracedEvent};
 pub use self::history::EventOutcome;
@@ -35,21 +50,6 @@ pub use self::record::{StoredRecord, read_record};
 use self::rows::{FoundRows, OutboxRow};
 use super::connection;
 use super::table_filter::unknown_table_failure;
-use crate::config::{Config, PostgresConfig, unquoted_table_name};
-use crate::outbox::{Place, Role};
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::jobs::schedule::ScheduleTable;
-use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::receipts::{
-    AuditStore, KnownTables, ReceiptSource, SourceIndex, UnaccountedRow, WantedReceipt,
-    find_receipts,
-};
-use crate::postgres::store::{RelayView, parked};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::ParkedAnswer;
-use crate::relay::parked::{ParkedFilter, ParkedState, qualified_name};
-use crate::relay::receipt::ReceiptKey;
 
 /// The maximum number of rows that are traced per table.
 const MAX_ROWS: usize = 20;

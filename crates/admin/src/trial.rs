@@ -18,19 +18,21 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
+use pgoutbox_postgres::preflight::{self, Context, PublicationNeed};
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_client::{self as client, Settings, SqlSession};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_replication::slot::{self, SlotInfo};
+use pgoutbox_postgres_state::{Deployment, DeploymentKind};
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::{NamedRelay, StoredState};
+use pgoutbox_postgres_table::{Catalog, CatalogCache, StatusColumn, Table};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_report::finding::Level;
+
 use super::replication;
-use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
-use crate::postgres::client::{self, Settings, SqlSession};
-use crate::postgres::preflight::{self, Context, PublicationNeed};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::setup::live;
-use crate::postgres::state::{Deployment, DeploymentKind};
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::{NamedRelay, StoredState};
-use crate::postgres::table::{Catalog, CatalogCache, StatusColumn, Table};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::report::finding::Level;
 
 /// A trial connects under the same name as the checks before a start.
 const APPLICATION_NAME: &str = "pgoutbox check";
@@ -72,6 +74,7 @@ pub enum TrialEffect {
 }
 
 /// Chooses the source for `config`, which has a slot name if the user gave `--slot` or `--poll`.
+#[boxed]
 pub async fn plan(
     config: &Config<PostgresConfig>,
     options: TrialOptions,
@@ -98,6 +101,7 @@ pub async fn plan(
 
 /// Creates the outbox table for a read-only trial, which does not run `init`. Returns its name if
 /// it was missing.
+#[boxed]
 pub async fn create_missing_table(
     config: &Config<PostgresConfig>,
 ) -> Result<Option<TableName>, Failure> {

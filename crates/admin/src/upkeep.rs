@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::config::{Config, FleetDirectory, PostgresConfig, TableConfig};
-use crate::postgres::client::Settings;
-use crate::postgres::store::StoredState;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{Config, FleetDirectory, PostgresConfig, TableConfig};
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
 
 /// A job that a relay does for a table besides delivering its events.
 #[derive(Debug, PartialEq, Eq)]

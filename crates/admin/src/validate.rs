@@ -6,12 +6,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{Config, ConfigWarning, Inspection, Location, SinkConfig};
-use crate::net::tls::server_config;
-use crate::postgres::client::Settings;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
-use crate::sink::kafka::validate::{UNKNOWN_PROPERTY, invalid_settings};
+use pgoutbox_config::{Config, ConfigWarning, Inspection, Location, SinkConfig};
+use pgoutbox_net::tls::server_config;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
+use pgoutbox_sink_kafka::validate::{UNKNOWN_PROPERTY, invalid_settings};
 
 /// Returns the findings for `file`: errors in file order, then warnings, then the values that could
 /// not be checked.
@@ -120,8 +120,9 @@ fn format_location(own_file: &Path, file_paths: &[PathBuf], location: Location) 
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_report::finding::Level;
+
     use super::*;
-    use crate::report::finding::Level;
 
     /// Validates `text` without environment variables. Each line that ends in `#: WORDS` must get
     /// one finding of `level` that contains those words, and the other lines must get none.
@@ -202,7 +203,8 @@ routes:
     #[cfg(all(feature = "aws", feature = "cassandra"))]
     #[test]
     fn the_examples_are_valid_without_their_secrets() {
-        for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/connectors")).unwrap()
+        for entry in
+            std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../connectors")).unwrap()
         {
             let path = entry.unwrap().path();
             if path.extension().is_some_and(|it| it == "yaml") {

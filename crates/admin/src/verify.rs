@@ -51,6 +51,21 @@ pub mod migration;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, PostgresConfig, RouteConfig, TemplatePart, TimestampConfig};
+use pgoutbox_net::registry;
+use pgoutbox_outbox::Transaction;
+use pgoutbox_postgres_client::functions::parse_time;
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptKey;
+use pgoutbox_routing::{
+    Destination, Located, MessageLocation, ORIGINAL_TARGET_HEADER, RESENT_HEADER, Router,
+};
+use pgoutbox_sink::start::literal_destinations;
+use pgoutbox_sink_kafka::log::{TopicLogs, TopicRecord, WantedHeaders};
+
 use self::categories::EventCategories;
 use self::compared::{ComparedEvent, ComparedEvents, MAX_EVENTS_IN_MEMORY, id_hash, identity};
 pub use self::elsewhere::{EarlierDestination, ElsewhereResult, EventsElsewhere};
@@ -61,19 +76,6 @@ use self::rows::{ComparedRow, ComparedTable, RelayStateSnapshot};
 use self::sinks::{KAFKA_CLIENT_ID, connect_topic_readers, kafka_sinks, literal_topic};
 use super::check::compacted_topics;
 use super::connection;
-use crate::config::{Config, PostgresConfig, RouteConfig, TemplatePart, TimestampConfig};
-use crate::net::registry;
-use crate::outbox::Transaction;
-use crate::postgres::client::functions::parse_time;
-use crate::postgres::client::{Settings, SqlSession};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptKey;
-use crate::routing::{
-    Destination, Located, MessageLocation, ORIGINAL_TARGET_HEADER, RESENT_HEADER, Router,
-};
-use crate::sink::kafka::log::{TopicLogs, TopicRecord, WantedHeaders};
-use crate::sink::start::literal_destinations;
 
 /// Selects the events to compare, by their creation time and topic. A field that is `None` does not
 /// restrict them.
@@ -123,6 +125,7 @@ pub struct VerifyPlan {
 }
 
 /// Connects and resolves the time range.
+#[boxed]
 pub async fn plan(
     config: &Config<PostgresConfig>,
     since: Option<&str>,

@@ -13,29 +13,30 @@ mod renamed_tables;
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig, SinkConfig, SourceConfig, SourceMode};
+use pgoutbox_postgres::preflight::recovery;
+use pgoutbox_postgres_client::{
+    HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState, functions, renew_after,
+};
+use pgoutbox_postgres_jobs::schedule::ScheduleTable;
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::extra_row::pause::StoredPauses;
+use pgoutbox_postgres_store::receipts::schema::ReceiptAccess;
+use pgoutbox_postgres_store::receipts::{AuditStore, current_receipt_horizon};
+use pgoutbox_postgres_store::{CommittedRows, RelayView, parked};
+use pgoutbox_postgres_table::Progress;
+use pgoutbox_primitives::advice::{PARKED_LIST, RECOVER};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{counted, show_bytes};
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::diagnosis::diagnose;
 use self::parked_events::ParkedCheck;
 use super::connection;
-use crate::config::{Config, PostgresConfig, SinkConfig, SourceConfig, SourceMode};
-use crate::postgres::client::{
-    HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState, functions, renew_after,
-};
-use crate::postgres::jobs::schedule::ScheduleTable;
-use crate::postgres::preflight::recovery;
-use crate::postgres::replication::slot;
-use crate::postgres::state::Source;
-use crate::postgres::store::extra_row::pause::StoredPauses;
-use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::receipts::{AuditStore, current_receipt_horizon};
-use crate::postgres::store::{CommittedRows, RelayView, parked};
-use crate::postgres::table::Progress;
-use crate::primitives::advice::{PARKED_LIST, RECOVER};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_bytes};
 
 const APPLICATION_NAME: &str = "pgoutbox wait";
 /// The minimum time between two checks. The duration of the last check is added, to limit the load
@@ -99,6 +100,7 @@ struct CommittedEvents {
 }
 
 /// Waits until all events that are committed by now are delivered, or `timeout` has passed.
+#[boxed]
 pub async fn wait(config: &Config, timeout: Duration) -> Result<WaitOutcome, Failure> {
     match &config.source {
         SourceConfig::Postgres(source) => {

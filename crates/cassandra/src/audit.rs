@@ -17,8 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::advice::AUDIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
 
 use self::rows::GroupRecords;
 pub use self::rows::{ResolvedStrays, UnreadRows, resolve_strays};
@@ -26,11 +32,6 @@ use super::listing::{BucketHead, Listing};
 use super::offset::{Offset, OffsetOrder, ago};
 use super::preflight::{GroupConnection, is_in_expected_bucket};
 use super::store::unread::StrayBucket;
-use crate::config::CassandraConfig;
-use crate::primitives::advice::AUDIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
 
 const MIN_AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(1800);
@@ -103,6 +104,7 @@ async fn watch_for_unread_rows(connected: &GroupConnection) -> Infallible {
 
 /// Runs one audit, and returns the unread rows by bucket. It also stores the buckets, for the
 /// monitors and the next audit.
+#[boxed]
 pub async fn run(
     connected: &GroupConnection,
     mode: AuditMode,

@@ -8,9 +8,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{CassandraConfig, Config};
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, info, warn};
+use pgoutbox_relay::LeaseOwner;
+use pgoutbox_relay::backend::{
+    Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
+};
+use pgoutbox_relay::ownership::Holder;
+use pgoutbox_relay::resend::Resender;
+use pgoutbox_relay::source::Source as _;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
-use tracing::{debug, info, warn};
 
 use super::latest_lease::LatestLease;
 use super::offset::{Cursor, in_future};
@@ -23,16 +33,6 @@ use super::store::locks::{LockTable, OwnLocks};
 use super::store::parked::{ParkedStore, SkipExpiry};
 use super::store::progress::{Progress, TopicProgress};
 use super::store::registry::TopicStart;
-use crate::config::{CassandraConfig, Config};
-use crate::outbox::Position;
-use crate::primitives::failure::Failure;
-use crate::relay::LeaseOwner;
-use crate::relay::backend::{
-    Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
-};
-use crate::relay::ownership::Holder;
-use crate::relay::resend::Resender;
-use crate::relay::source::Source as _;
 
 /// How often to check a lease or lock that another process holds.
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(400);

@@ -20,6 +20,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::failure::Failure;
 use scylla::response::{PagingState, PagingStateResponse};
 pub use scylla::statement::Consistency;
 use scylla::statement::Statement;
@@ -28,8 +30,6 @@ use scylla::statement::batch::{Batch, BatchType};
 pub use self::error::{ReadSplitter, is_invalid_statement};
 use self::renewal::RenewingSession;
 pub use self::value::{Cells, Param, Rows};
-use crate::config::CassandraConfig;
-use crate::primitives::failure::Failure;
 
 /// The maximum number of statements that one call has in flight.
 const MAX_CONCURRENT_STATEMENTS: usize = 64;

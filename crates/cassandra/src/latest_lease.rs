@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
+use pgoutbox_primitives::failure::Failure;
 use tokio::sync::Mutex;
 
 use super::preflight::GroupConnection;
 use super::store::lease::Lease;
-use crate::primitives::failure::Failure;
 
 /// The lease of the latest session that this process has run with its current configuration. Clones
 /// share their state.

@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::Buckets;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::client::{
@@ -20,8 +23,6 @@ use super::client::{
 use super::inventory::Inventory;
 use super::offset::{Offset, ago, minute_of, split_points};
 use super::outbox::{self, Outbox};
-use crate::config::Buckets;
-use crate::primitives::failure::Failure;
 
 pub const ALL_OFFSETS: (Offset, Offset) = (Offset::MIN, Offset::MAX);
 /// The whole token ring. Excluding its start loses nothing, because Murmur3 never assigns the
@@ -72,6 +73,7 @@ struct Region {
 }
 
 /// Returns the heads of the first buckets that a listing of the whole table finds.
+#[boxed]
 pub async fn sample(outbox: &Outbox) -> Result<Vec<BucketHead>, Failure> {
     let mut listing = Listing::new(outbox, ALL_OFFSETS, Consistency::LocalOne);
     let began = Instant::now();
@@ -136,6 +138,7 @@ impl<'a> Listing<'a> {
     }
 
     /// Returns the next page of heads, which may be empty, or `None` once the listing is complete.
+    #[boxed]
     pub async fn next(&mut self) -> Result<Option<Vec<BucketHead>>, Failure> {
         let outbox = self.outbox;
         let Some(&region) = self.regions.last() else { return Ok(None) };

@@ -6,11 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use pgoutbox_primitives::advice::CHECK;
+use pgoutbox_primitives::failure::Failure;
+
 use super::client::{Cells, Consistency, ReadSplitter};
 use super::offset::{Offset, split_points};
 use super::outbox::{Bucket, Outbox, Projection, Row, RowId};
-use crate::primitives::advice::CHECK;
-use crate::primitives::failure::Failure;
 
 /// The row limit of the first statements, before the size of the rows is known.
 const INITIAL_ROW_LIMIT: usize = 8;

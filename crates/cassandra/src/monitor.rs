@@ -6,16 +6,16 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::instances::InstanceChannel;
+use pgoutbox_report::lag::LagReport;
 use tokio::time::sleep;
 
 use super::offset::ago;
 use super::preflight::GroupConnection;
 use super::store::token;
-use crate::config::CassandraConfig;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::instances::InstanceChannel;
-use crate::report::lag::LagReport;
 
 /// Calls `publish` with a report every `interval`, and never returns. After a failure, it repeats
 /// the last values with the error.

@@ -7,9 +7,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::primitives::timestamp::Timestamp;
 
 /// The Unix epoch in ticks since 1582-10-15, where a UUID's time starts (RFC 9562, section 5.1).
 const UNIX_EPOCH_TICKS: i64 = 0x01B2_1DD2_1381_4000;

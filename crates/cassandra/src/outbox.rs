@@ -10,6 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use pgoutbox_config::{CassandraConfig, ReadConsistency};
+use pgoutbox_outbox::{Column, OutboxEvent, Shape, Tuple, Value, pairs, types};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde_json::value::RawValue;
 use tokio::sync::Mutex;
 
@@ -17,9 +21,6 @@ use super::client::{Cells, Client, Consistency, Query, TableName, identifier};
 use super::inventory::Inventory;
 use super::offset::{Offset, OffsetOrder, uuid_text};
 use super::schema::{self, TypeFamily};
-use crate::config::{CassandraConfig, ReadConsistency};
-use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, pairs, types};
-use crate::primitives::failure::Failure;
 
 // These are the indexes of the cells that `Projection::Rows` selects. The offset is at index 0.
 const KEY_INDEX: usize = 1;
@@ -102,6 +103,7 @@ impl RowId {
 impl Outbox {
     /// Reads the table's schema and builds its queries. Fails if the table does not match the
     /// configuration.
+    #[boxed]
     pub async fn describe(client: Client, config: &CassandraConfig) -> Result<Arc<Self>, Failure> {
         let spec = schema::outbox(config);
         let names = &config.columns;

@@ -8,6 +8,13 @@ mod layout;
 
 use std::sync::Arc;
 
+use pgoutbox_config::{CassandraConfig, Config};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_routing::Router;
+
 use self::layout::check_rows;
 pub use self::layout::is_in_expected_bucket;
 use super::client::{Client, Consistency, Query, identifier};
@@ -20,11 +27,6 @@ use super::store::locks::LockTable;
 use super::store::registry::{ConsumerGroup, Registry, missing_state_failure};
 use super::store::table::StatePartition;
 use super::store::unread::UnreadBuckets;
-use crate::config::{CassandraConfig, Config};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::routing::Router;
 
 /// The result of one check.
 #[derive(Clone, Debug)]
@@ -51,6 +53,7 @@ pub struct GroupConnection {
 
 impl GroupConnection {
     /// Connects, and fails unless all tables exist and the configured group is registered.
+    #[boxed]
     pub async fn open(cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let client = Client::connect(cassandra).await?;
         let outbox = Outbox::describe(client.clone(), cassandra).await?;
@@ -68,12 +71,14 @@ impl GroupConnection {
     }
 
     /// Reads a shard's lease row, without taking the lease.
+    #[boxed]
     pub async fn read_lease(&self, shard_state: &StatePartition) -> Result<LeaseRow, Failure> {
         LeaseRow::read(shard_state).await?.ok_or_else(|| missing_state_failure(&self.group.name))
     }
 
     /// Returns the buckets in which the last audit found undelivered stray rows, or `None` before
     /// the first audit.
+    #[boxed]
     pub async fn last_audit_result(&self) -> Result<Option<UnreadBuckets>, Failure> {
         // Shard 0 stores the result for the whole group.
         UnreadBuckets::read(&self.registry.relay_state(&self.group, 0)).await
@@ -82,6 +87,7 @@ impl GroupConnection {
     /// Runs [`Self::basic_checks`] and, if they pass, checks a sample of the rows and the last
     /// audit. Returns the results and the sample. A relay does this only at startup, because
     /// stray rows that appear later raise an alert instead.
+    #[boxed]
     pub async fn all_checks(&self, config: &Config) -> (Vec<Check>, Vec<BucketHead>) {
         let mut checks = self.basic_checks(config).await;
         if fail_on_first_error(&checks).is_err() {

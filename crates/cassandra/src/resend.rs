@@ -9,6 +9,9 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::Shard;
+use pgoutbox_primitives::failure::Failure;
+
 use super::followers::Followers;
 use super::merge::BucketRange;
 use super::offset::{Cursor, minute_of};
@@ -16,8 +19,6 @@ use super::outbox::{Outbox, Projection, Row};
 use super::preflight::GroupConnection;
 use super::scan::{Scan, whole_partitions};
 use super::store::requests::{ResendRequest, StrayRange};
-use crate::config::Shard;
-use crate::primitives::failure::Failure;
 
 /// Decides which rows of one topic to resend. It must be given all rows in order, from the
 /// request's start.

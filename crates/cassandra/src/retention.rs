@@ -14,9 +14,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Buckets, CassandraConfig};
+use pgoutbox_primitives::advice::AUDIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, info, warn};
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::{debug, info, warn};
 
 use self::consumers::Consumers;
 pub use self::consumers::KeptMinute;
@@ -28,12 +35,6 @@ use super::outbox::{Outbox, Projection, Row};
 use super::preflight::{GroupConnection, is_in_expected_bucket};
 use super::scan::{Scan, first_minute_with_rows, whole_partitions};
 use super::store::unread::StrayBucket;
-use crate::config::{Buckets, CassandraConfig};
-use crate::primitives::advice::AUDIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
 
 /// The background task runs this many times per retention period, and at least every
 /// `MAX_CLEANING_INTERVAL`.
@@ -54,6 +55,7 @@ pub struct CleanedTopic {
 /// counts them.
 ///
 /// The background task passes its `lease`, and the cleaning then ends once that is not current.
+#[boxed]
 pub async fn clean(
     connected: &GroupConnection,
     keep: Duration,

@@ -8,14 +8,14 @@ mod skip;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pgoutbox_config::Buckets;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use self::skip::Skipper;
 use super::merge::{BucketRange, MergeReader};
 use super::offset::{Cursor, Offset, minute_start};
 use super::outbox::{Bucket, Outbox, Projection, Row};
-use crate::config::Buckets;
-use crate::primitives::failure::Failure;
 
 #[derive(Debug)]
 pub struct Scan {

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, most_similar};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 use super::client::{Client, Consistency, Query, TableName, identifier};
-use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, most_similar};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// The `setting` of a column whose name is not configurable.
 const NO_SETTING: &str = "";
@@ -200,6 +202,7 @@ impl TableSpec {
 
     /// Reads the table's definition, and fails unless it matches this spec. Returns `None` if the
     /// table does not exist.
+    #[boxed]
     pub async fn describe(&self, client: &Client) -> Result<Option<ValidatedTable>, Failure> {
         let text = "SELECT column_name, kind, type, position FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
         let query = Query::new(text, [(*self.name.keyspace).into(), (*self.name.table).into()]);
@@ -237,6 +240,7 @@ impl TableSpec {
     }
 
     /// Validates the table as [`Self::describe`] does, but also fails if it does not exist.
+    #[boxed]
     pub async fn require(&self, client: &Client) -> Result<ValidatedTable, Failure> {
         if let Some(described) = self.describe(client).await? {
             return Ok(described);

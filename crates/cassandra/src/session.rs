@@ -32,10 +32,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
+use pgoutbox_relay::backend::OpenContext;
+use pgoutbox_relay::resend::ResendOrder;
+use pgoutbox_relay::source::{Batch, Health, Source};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tracing::debug;
 
 use self::feed::Feed;
 use self::keeper::Keeper;
@@ -51,12 +57,6 @@ use super::store::parked::AbandonedRows;
 use super::store::progress::Progress;
 use super::store::registry::TopicStart;
 use super::store::sent::SentLog;
-use crate::outbox::Position;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::relay::backend::OpenContext;
-use crate::relay::resend::ResendOrder;
-use crate::relay::source::{Batch, Health, Source};
 
 /// How many batches can wait in the channel to the relay.
 const MAX_QUEUED_BATCHES: usize = 4;

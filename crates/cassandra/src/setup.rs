@@ -8,6 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::advice::{RESEND, WAIT};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
 use tokio::time::timeout;
 
 use super::client::{Client, identifier};
@@ -20,11 +25,6 @@ use super::store::handover::Handover;
 use super::store::lease::LeaseRow;
 use super::store::locks::{Lock, LockTable};
 use super::store::registry::{ConsumerGroup, Registry, TopicStart};
-use crate::config::CassandraConfig;
-use crate::primitives::advice::{RESEND, WAIT};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
 
 /// The time limit for counting the skipped rows of one topic.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,6 +6,12 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{CassandraConfig, Shard};
+use pgoutbox_primitives::advice::PARKED_LIST;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::parked::ParkedState;
 use tokio::time::sleep;
 
 use super::client::Client;
@@ -20,11 +26,6 @@ use super::store::registry::{ConsumerGroup, Registry};
 use super::store::requests::unswept_from;
 use super::store::sent::SentLog;
 use super::store::table::StatePartition;
-use crate::config::{CassandraConfig, Shard};
-use crate::primitives::advice::PARKED_LIST;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::relay::parked::ParkedState;
 
 /// The removal of a group. It covers every shard that the registry lists for the group, even if the
 /// configuration has another shard count.
@@ -38,6 +39,7 @@ pub struct Teardown {
 
 impl Teardown {
     /// Connects and looks up the configured group. Returns `None` if the group has no state.
+    #[boxed]
     pub async fn find(config: &CassandraConfig) -> Result<Option<Self>, Failure> {
         let client = Client::connect(config).await?;
         // No group has any state if the table `pgoutbox_state` does not exist.
@@ -54,6 +56,7 @@ impl Teardown {
     ///
     /// The failure's fix is an unfinished sentence, to which the caller appends the `drop --force`
     /// command.
+    #[boxed]
     pub async fn reason_to_refuse(&self) -> Result<Option<Failure>, Failure> {
         let name = &self.group.name;
         let outbox = Outbox::describe(self.client.clone(), &self.config).await?;
@@ -104,6 +107,7 @@ impl Teardown {
 
     /// Records how far the group has swept, and then deletes its state. This can be repeated after
     /// an interruption.
+    #[boxed]
     pub async fn execute(&self) -> Result<(), Failure> {
         // A *handover* record outlives the group. If the group is set up again, it starts from the
         // swept offsets in that record, and so misses no late row.

@@ -12,18 +12,17 @@ mod receiver;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+#[cfg(feature = "internals")]
+pub use metric::Unit;
+pub use metric::{AlertMetric, WAL_STATUSES};
+pub use receiver::http_address;
+use receiver::parse_receiver;
+pub use receiver::{Credentials, EndpointConfig, ReceiverConfig, ReceiverKind};
+pub(super) use receiver::{parse_endpoint, parse_endpoint_settings};
 use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
 use super::field::Field;
-
-#[cfg(feature = "internals")]
-pub use metric::Unit;
-pub use metric::{AlertMetric, WAL_STATUSES};
-pub(crate) use receiver::http_address;
-use receiver::parse_receiver;
-pub use receiver::{Credentials, EndpointConfig, ReceiverConfig, ReceiverKind};
-pub(super) use receiver::{parse_endpoint, parse_endpoint_settings};
 
 #[derive(Clone, Debug)]
 pub struct AlertsConfig {

@@ -11,13 +11,13 @@ mod tests;
 
 use std::time::Duration;
 
+pub(super) use route::check_route;
+
 use super::addressing::DefaultName;
 use super::aws::{parse_aws_iam, require_aws_feature};
 use super::field::{Field, Fields};
 use super::target::parse_destination_name;
 use super::{AwsIam, ConfigError, NameRules, TemplateText, http_address};
-
-pub(super) use route::check_route;
 
 /// The YAML keys that both services have.
 const KEYS: [&str; 6] = ["aws_iam", "account", "endpoint", "timeout", "concurrency", "body"];

@@ -8,10 +8,10 @@
 //! The submodules `url` and `keywords` parse libpq's URL and `key=value` forms. `keys` lists
 //! its keys. The others are named after their drivers.
 
-pub(crate) mod keys;
+pub mod keys;
 mod keywords;
 mod prisma;
-pub(crate) mod url;
+pub mod url;
 mod jdbc;
 mod npgsql;
 mod sqlalchemy;
@@ -21,12 +21,12 @@ use super::PercentError;
 
 /// Connection parameters as libpq keys with their values. A later pair overrides an earlier one
 /// with the same key, and so has the *effective* value.
-pub(crate) type Pairs = Vec<(String, String)>;
+pub type Pairs = Vec<(String, String)>;
 
 /// Why a connection string is invalid. The message never contains a part of the string that may be
 /// secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ConninfoError {
+pub enum ConninfoError {
     #[error(transparent)]
     Percent(#[from] PercentError),
     #[error(
@@ -65,7 +65,7 @@ pub(crate) enum ConninfoError {
 }
 
 /// Detects the format of the connection string `text`, and parses it.
-pub(crate) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
+pub fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     if let Some(rest) = text.strip_prefix("jdbc:postgresql:") {
         return jdbc::parse_pairs(rest);
     }
@@ -86,7 +86,7 @@ pub(crate) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
 /// Returns the first key that libpq does not know, for use in an error message. Returns `None` if
 /// all keys are known, or if the unknown one may really be the rest of a password that contains an
 /// unescaped separator.
-pub(crate) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
+pub fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
     let index = pairs.iter().position(|(key, _)| !is_libpq_key(key))?;
     let (before, [(key, _), ..]) = pairs.split_at(index) else { return None };
     let follows_secret = before.last().is_some_and(|(key, _)| is_secret(key));

@@ -1,9 +1,10 @@
 //! Parses `routes[].converters`, with which the router encodes keys, values and headers as Kafka
 //! Connect's converters do. Consumers then receive the same bytes as from Debezium.
 
+use pgoutbox_schema::RecordPart;
+
 use super::field::Field;
 use super::{ConfigError, TemplateText};
-use crate::schema::RecordPart;
 
 const KEYS: [&str; 10] = [
     "key",

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_primitives::binding_key;
+
 use super::field::{Field, Yaml};
 use super::mistakes::LikelyMistake;
 use super::{ConfigError, MAX_AMQP_NAME_BYTES};
-use crate::primitives::binding_key;
 
 /// The placeholder in a queue name that is replaced with the name of the exchange.
 const EXCHANGE_PLACEHOLDER: &str = "${exchange}";
@@ -142,7 +143,7 @@ fn parse_queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, SinkConfig};
+    use crate::{Config, SinkConfig};
 
     fn parse_sink(sink: &str) -> Result<SinkConfig, String> {
         let text = format!("source: {{postgres: {{url: x, slot: s}}}}\nsinks:\n  s: {sink}\n");

@@ -5,8 +5,9 @@ use std::error::Error;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::Location;
-use crate::primitives::failure::Failure;
 
 /// If an unknown name resembles no valid one, the error lists all valid names, provided there are
 /// at most this many.
@@ -38,7 +39,7 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    pub(crate) fn invalid(location: Location, message: impl Into<String>) -> Self {
+    pub fn invalid(location: Location, message: impl Into<String>) -> Self {
         Self { file: None, location, message: message.into() }
     }
 
@@ -52,7 +53,7 @@ impl ConfigError {
     ///
     /// The message suggests the most similar of the `known` names. If none is similar and there are
     /// only a few, it lists them all, because the key may be at the wrong level of nesting.
-    pub(crate) fn unknown<'a>(
+    pub fn unknown<'a>(
         location: Location,
         kind: &str,
         name: &str,
@@ -76,21 +77,21 @@ impl ConfigError {
 
     /// Appends a reason or a fix to the message.
     #[must_use]
-    pub(crate) fn explained(self, explanation: &str) -> Self {
+    pub fn explained(self, explanation: &str) -> Self {
         Self { message: format!("{}: {explanation}", self.message), ..self }
     }
 
     /// Makes the location relative to the whole file, if only an excerpt that begins on `line` was
     /// parsed.
     #[must_use]
-    pub(crate) fn shifted_to_line(self, line: u32) -> Self {
+    pub fn shifted_to_line(self, line: u32) -> Self {
         Self { location: self.location.shifted_to_line(line), ..self }
     }
 
     /// Sets the file that the message names, unless the mistake is in a file that this one only
     /// inherits from.
     #[must_use]
-    pub(crate) fn in_file(mut self, file: Option<&Path>) -> Self {
+    pub fn in_file(mut self, file: Option<&Path>) -> Self {
         if self.location.is_in_own_file() {
             self.file = file.map(Path::to_owned);
         }
@@ -100,7 +101,7 @@ impl ConfigError {
     /// Names the one of `paths` that has the mistake. They are a configuration's
     /// [`file_paths`](super::Config::file_paths).
     #[must_use]
-    pub(crate) fn in_files(self, paths: &[PathBuf]) -> Self {
+    pub fn in_files(self, paths: &[PathBuf]) -> Self {
         let file = paths.get(self.location.file).filter(|path| !path.as_os_str().is_empty());
         Self { file: file.cloned(), ..self }
     }
@@ -133,7 +134,7 @@ impl From<ConfigError> for Failure {
 
 /// Returns the candidate that is most similar to `name`, or `None` if none is similar enough to
 /// suggest.
-pub(crate) fn most_similar<'a>(
+pub fn most_similar<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
@@ -148,7 +149,7 @@ pub(crate) fn most_similar<'a>(
 
 /// Returns the suggestion to append to a message about an unknown name, or an empty string if there
 /// is none.
-pub(crate) fn did_you_mean(suggestion: Option<&str>) -> String {
+pub fn did_you_mean(suggestion: Option<&str>) -> String {
     suggestion.map_or_else(String::new, |suggestion| format!(", did you mean `{suggestion}`?"))
 }
 

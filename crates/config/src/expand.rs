@@ -266,7 +266,7 @@ impl<'a> ParseContext<'a> {
 }
 
 /// Escapes `${` in `text`, so that a setting that is not a template reads it back unchanged.
-pub(crate) fn escape_references(text: &str) -> String {
+pub fn escape_references(text: &str) -> String {
     text.replace("${", "${$}{")
 }
 
@@ -281,13 +281,13 @@ fn push_literal(parts: &mut Vec<TemplatePart>, literal: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::yaml;
+    use crate::yaml;
 
     fn new_context<'a>(
         env: &'a dyn Fn(&str) -> Option<String>,
         base_dir: &Path,
     ) -> ParseContext<'a> {
-        ParseContext::new(env, &crate::config::text::read, base_dir.to_owned())
+        ParseContext::new(env, &crate::text::read, base_dir.to_owned())
     }
 
     /// Expands `text` as a YAML document that consists of one quoted string. An error begins with

@@ -8,9 +8,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pgoutbox_primitives::unit::{MAX_DURATION, at_most, parse_bytes, parse_duration, show_bytes};
+
 use super::expand::ParseContext;
 use super::{ConfigError, Location, Secret, TemplatePart, TemplateText, most_similar, yaml};
-use crate::primitives::unit::{MAX_DURATION, at_most, parse_bytes, parse_duration, show_bytes};
 
 // These units, in bytes, are for the limits of `Field::bytes_between`.
 pub(super) const KIB: usize = 1 << 10;

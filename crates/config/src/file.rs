@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use pgoutbox_primitives::failure::Failure;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,6 @@ use super::{
     Config, ConfigError, FleetMember, HttpTls, Inspection, Secret, SourceConfig, environment,
     extends, fleet, http, member, read_file, root, shard, source, text, yaml,
 };
-use crate::primitives::failure::Failure;
 
 /// The texts of a relay's file and of those that it inherits from. They are read once, so that the
 /// digest describes exactly what is parsed. The secrets in `${file:…}` are read by each parse.

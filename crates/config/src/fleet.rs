@@ -9,6 +9,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_bytes;
+
 use super::expand::ParseContext;
 use super::field::{Field, Fields};
 use super::file::FileText;
@@ -17,9 +21,6 @@ use super::{
     AlertsConfig, Config, ConfigError, ConfigFile, FLEET_FILE, FleetMember, HttpTls, Secret,
     StreamKey, WatchedFile, alerts, environment, http, memory, text, yaml,
 };
-use crate::primitives::advice::Advice;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_bytes;
 
 /// The supervisor's settings. The fields mean the same as in [`Config`].
 #[derive(Clone, Debug)]

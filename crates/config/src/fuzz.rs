@@ -15,7 +15,7 @@ use super::{Config, route, yaml};
 const SECRET_FILE_CONTENT: &str = "hush-hush";
 
 /// Parses a configuration with an empty environment and without disk access.
-pub(crate) fn parse(text: &str) -> Result<Config, String> {
+pub fn parse(text: &str) -> Result<Config, String> {
     let config = Config::parse_with(text, /* file */ None, &|_variable| None, &read_fake_file);
     config.map_err(|error| error.to_string())
 }
@@ -26,7 +26,7 @@ fn read_fake_file(_: &Path) -> io::Result<String> {
 
 /// Returns a copy of `config` with the `routes` section of the YAML `text`, or `None` if that is
 /// invalid. This is about a hundred times faster than parsing a whole configuration.
-pub(crate) fn with_routes(config: &Config, text: &str) -> Option<Config> {
+pub fn with_routes(config: &Config, text: &str) -> Option<Config> {
     let base_dir = PathBuf::new();
     let context = ParseContext::new(&|_variable| None, &read_fake_file, base_dir);
     let root = yaml::parse(text, &context).ok()?;

@@ -118,7 +118,7 @@ fn parse_listen_address(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigE
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, ConfigError};
+    use crate::{Config, ConfigError};
 
     /// Parses a minimal configuration with the section `http`, without any environment variables.
     fn parse_config(http: &str) -> Result<Config, ConfigError> {

@@ -42,7 +42,7 @@ impl WatchedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn only_files_that_are_read_once_are_watched_for_changes() {

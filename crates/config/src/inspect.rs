@@ -43,7 +43,7 @@ pub(super) struct InspectionLog {
 
 impl Inspection {
     /// Inspects `text`, which is the content of `file`. `env` looks up environment variables.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "internals"))]
     pub fn from_text(
         text: &str,
         file: &std::path::Path,

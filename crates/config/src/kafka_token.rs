@@ -162,7 +162,7 @@ fn parse_extensions(text: &str) -> Option<Vec<(String, String)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, SinkConfig};
+    use crate::{Config, SinkConfig};
 
     /// Parses a Kafka sink that has the YAML entries `kafka`, and returns its token settings.
     fn tokens_of(kafka: &str) -> Result<KafkaTokens, String> {

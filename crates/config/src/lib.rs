@@ -1,4 +1,4 @@
-//! Defines [`Config`], the validated configuration that the rest of the crate uses. Its references
+//! Defines [`Config`], the validated configuration that the other crates use. Its references
 //! to environment variables and files are resolved, and its defaults are filled in.
 //!
 //! [`ConfigFile::read`] reads one YAML file, and those that it extends. A mistake in it is a
@@ -58,7 +58,7 @@ mod cassandra;
 mod cloudevents;
 mod command;
 mod condition;
-pub(crate) mod conninfo;
+pub mod conninfo;
 mod converters;
 mod create;
 mod error;
@@ -105,7 +105,7 @@ mod table;
 mod table_pattern;
 mod target;
 mod template;
-pub(crate) mod text;
+pub mod text;
 mod tls;
 mod unbraced;
 mod wildcard;
@@ -124,15 +124,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use addressing::{Escape, NameRules};
-#[cfg(test)]
-pub(crate) use alerts::Bound;
-#[cfg(feature = "internals")]
-pub use alerts::Unit;
-pub(crate) use alerts::http_address;
+pub use alerts::http_address;
 pub use alerts::{
     AlertMetric, AlertRule, AlertsConfig, Credentials, EndpointConfig, ReceiverConfig,
     ReceiverKind, Severity, WAL_STATUSES,
 };
+#[cfg(feature = "internals")]
+pub use alerts::{Bound, Unit};
 pub use amazon::{AmazonConfig, AmazonService, BodyEncoding};
 pub use amqp::AmqpUrl;
 pub use aws::AwsIam;
@@ -148,8 +146,8 @@ pub use condition::{Condition, MatchConfig};
 pub use converters::{Converter, ConvertersConfig, Decimals, Expansion, TimePrecision, TypeModes};
 pub use create::{CreateExchanges, CreateTopics};
 pub use error::ConfigError;
-pub(crate) use error::{did_you_mean, most_similar};
-pub(crate) use expand::escape_references;
+pub use error::{did_you_mean, most_similar};
+pub use expand::escape_references;
 pub use file::{ConfigFile, RelayAccess, SharedFiles};
 pub use fleet::{FleetConfig, FleetDirectory, FleetEntry, LoadedRelay, require_free_stream};
 pub use http::HttpTls;
@@ -169,17 +167,17 @@ pub use nats::{CreateStream, NatsLogin};
 pub use parking::{ParkingConfig, RejectionPolicy};
 pub use password::PasswordSource;
 pub use pattern::Rename;
-pub(crate) use pattern::as_written as pattern_as_written;
-pub(crate) use pattern::compile as compile_regex;
+pub use pattern::as_written as pattern_as_written;
+pub use pattern::compile as compile_regex;
 pub use payload_schema::{AvroConfig, JsonSchemaConfig, RegistryConfig};
-pub(crate) use percent::{PercentError, percent_decode, percent_encode};
+pub use percent::{PercentError, percent_decode, percent_encode};
 pub use postgres::{Origin, PostgresConfig, ReceiptMode, SourceMode, WalBudget};
 pub use previous_slot::{BacklogHandling, PreviousSlot};
 pub use rabbitmq::{ManagementConfig, RabbitMqConfig, Sasl};
 pub use route::RouteConfig;
 #[cfg(any(test, feature = "internals"))]
-pub(crate) use scalars::scalars;
-pub(crate) use scalars::{Scalar, Tree, TreeContent, parse_documents};
+pub use scalars::scalars;
+pub use scalars::{Scalar, Tree, TreeContent, parse_documents};
 pub use schedule::{ScheduleConfig, is_schedule_table};
 pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
@@ -193,7 +191,7 @@ pub use table::{
 pub use table_pattern::TablePattern;
 pub use target::TargetConfig;
 pub use template::{Filter, TemplatePart, TemplateText};
-pub(crate) use template::{MAX_AMQP_NAME_BYTES, is_legal_topic_name};
+pub use template::{MAX_AMQP_NAME_BYTES, is_legal_topic_name};
 pub use tls::TlsFiles;
 pub use trial::{PreviewStart, TrialSource};
 
@@ -365,7 +363,7 @@ impl Config {
 
     /// Reads and parses the file at `path`, with the process's environment variables. Stops at the
     /// first error.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "internals"))]
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
         ConfigFile::read(path)?.parse(shard_flag)
     }
@@ -396,7 +394,7 @@ impl Config {
 
     /// Parses `text` like [`Config::parse`], but reads referenced files through `read`, and does
     /// not add the sinks' certificates to the watched files.
-    pub(crate) fn parse_with(
+    pub fn parse_with(
         text: &str,
         file: Option<PathBuf>,
         env: &dyn Fn(&str) -> Option<String>,

@@ -41,7 +41,7 @@ fn limit_files(root: &Path, line: &str) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::extends::tests::directory_with;
+    use crate::extends::tests::directory_with;
 
     #[test]
     fn the_lowest_limit_of_the_group_and_its_ancestors_applies() {

@@ -2,10 +2,11 @@
 //! route's `refused`, `dead_letter` and `unroutable`, and the limits in the top-level `parking`
 //! section.
 
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+
 use super::field::{Field, Fields, MIB, PIB};
 use super::target::parse_dead_letter_target;
 use super::{ConfigError, TargetConfig};
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// The upper limit of `parking.max_events` with Cassandra.
 const MAX_CASSANDRA_PARKED_EVENTS: usize = 25_000;

@@ -34,7 +34,7 @@ pub(super) fn parse_regex(field: &Field<'_>) -> Result<[Regex; 2], ConfigError> 
 
 /// Compiles `pattern` as `[whole, part]`, without counting it toward a configuration file's memory
 /// limit. The error is a message for the user.
-pub(crate) fn compile(pattern: &str) -> Result<[Regex; 2], String> {
+pub fn compile(pattern: &str) -> Result<[Regex; 2], String> {
     add_anchored_form(pattern, Regex::new(pattern))
 }
 
@@ -66,7 +66,7 @@ pub(super) fn add_anchored_form(
 }
 
 /// Returns the pattern from which [`add_anchored_form`] has compiled `whole`.
-pub(crate) fn as_written(whole: &Regex) -> &str {
+pub fn as_written(whole: &Regex) -> &str {
     let anchored = whole.as_str();
     anchored.strip_prefix(r"\A(?:").and_then(|it| it.strip_suffix(r")\z")).unwrap_or(anchored)
 }
@@ -228,7 +228,7 @@ fn parse_group_number(text: &str, regex: &Regex) -> Result<(usize, usize), Strin
 #[cfg(test)]
 mod tests {
     use super::{Rename, ReplacementPiece, TemplatePart, compile};
-    use crate::config::{Config, ConfigError, TargetConfig};
+    use crate::{Config, ConfigError, TargetConfig};
 
     /// Rewrites the topic `name` with a route that has these values for `regex` and `replace`.
     fn rename(regex: &str, replace: &str, name: &str) -> Result<String, ConfigError> {
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn the_encoding_behind_stored_route_hashes_does_not_change() {
-        use crate::config::template::{Filter, TemplateText};
+        use crate::template::{Filter, TemplateText};
 
         let mut template = TemplateText::placeholder("type");
         assert_eq!(template.stable_encoding(), r#"[Placeholder("type", [])] None"#);

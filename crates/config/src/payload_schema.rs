@@ -8,14 +8,16 @@
 
 use std::sync::Arc;
 
+use pgoutbox_primitives::log;
+use pgoutbox_schema::{
+    AvroSchema, Framing, IdType, JsonSchema, RecordPart, Schema, SchemaTexts, SchemaVersion,
+    Subjects,
+};
+
 use super::alerts::{EndpointConfig, parse_endpoint};
 use super::field::{Field, Fields};
 use super::schema::parse_version;
 use super::{ConfigError, Converter, Decimals, MessageConfig, TargetConfig};
-use crate::schema::{
-    AvroSchema, Framing, IdType, JsonSchema, RecordPart, Schema, SchemaTexts, SchemaVersion,
-    Subjects,
-};
 
 /// The dummy ID of a schema from a local file for which no `id` is configured. It is never written
 /// to a record.
@@ -380,7 +382,7 @@ fn compile_local_schema<S>(
     let schema = compile(&texts).map_err(unusable)?;
     if let Some(warning) = warning_of(&schema) {
         let path = file.non_empty_text()?;
-        tracing::warn!("the schema `{path}` is costly: {warning}");
+        log::warn!("the schema `{path}` is costly: {warning}");
     }
     Ok(Some(schema.into()))
 }

@@ -5,7 +5,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 
 /// The reason why a text cannot be decoded. It never quotes the text, which may be a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PercentError {
+pub enum PercentError {
     #[error("`%` must be followed by two hexadecimal digits (write a literal `%` as `%25`)")]
     InvalidEscape,
     #[error("a percent-encoded value is not UTF-8")]
@@ -13,7 +13,7 @@ pub(crate) enum PercentError {
 }
 
 /// Decodes `text`. Unlike in HTML forms, a `+` is not decoded to a space.
-pub(crate) fn percent_decode(text: &str) -> Result<String, PercentError> {
+pub fn percent_decode(text: &str) -> Result<String, PercentError> {
     // The `percent_encoding` crate accepts a stray `%`. This function rejects it, as libpq does.
     let starts_with_two_hex_digits = |part: &str| {
         part.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
@@ -25,7 +25,7 @@ pub(crate) fn percent_decode(text: &str) -> Result<String, PercentError> {
 }
 
 /// Encodes all but the unreserved characters of RFC 3986.
-pub(crate) fn percent_encode(text: &[u8]) -> String {
+pub fn percent_encode(text: &[u8]) -> String {
     const RESERVED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
     percent_encoding::percent_encode(text, RESERVED).to_string()

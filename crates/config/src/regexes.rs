@@ -4,8 +4,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 
+use pgoutbox_primitives::log::warn;
 use regex::{Error, Regex, RegexBuilder};
-use tracing::warn;
 
 use super::field::{KIB, MIB};
 use super::pattern::add_anchored_form;

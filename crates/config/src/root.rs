@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::field::Field;
 use super::{
     Config, ConfigError, OnHalt, OnUnmatched, Secret, SharedFiles, SinkConfig, SourceConfig,
     alerts, http, is_plain_name, monitor, parking, route, show, sink, source,
 };
-use crate::primitives::failure::Failure;
 
 /// The maximum length of the relay's name. PostgreSQL truncates the `application_name`
 /// `pgoutbox:<name>` to 63 bytes, of which the prefix takes 9.

@@ -8,6 +8,8 @@
 mod headers;
 mod omit;
 
+use pgoutbox_schema::{RecordPart, Subjects};
+
 use self::headers::{HeaderSetting, parse_headers, parse_shared_headers};
 use self::omit::{OmittedMember, parse_omit};
 use super::addressing::DefaultName;
@@ -24,7 +26,6 @@ use super::{
     CloudEventsBinding, CloudEventsMode, Condition, ConfigError, Filter, Location, RejectionPolicy,
     SchemaConfig, SinkConfig, TableConfig, TargetConfig, TemplatePart, TemplateText,
 };
-use crate::schema::{RecordPart, Subjects};
 
 /// The router indexes routes by a `u16`, and reserves `u16::MAX` for dead letters.
 const MAX_ROUTES: usize = 65_535;

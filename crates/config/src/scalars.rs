@@ -18,23 +18,23 @@ const MERGE_KEY: &str = "<<";
 
 /// A scalar value of a document, with its path and location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Scalar {
+pub struct Scalar {
     /// The keys that lead to it, joined by dots: `spec.config.slot.name`.
-    pub(crate) path: String,
+    pub path: String,
     /// The value as it was written.
-    pub(crate) text: String,
-    pub(crate) location: Location,
+    pub text: String,
+    pub location: Location,
 }
 
 /// A YAML value with its location and all nested values.
 #[derive(Debug)]
-pub(crate) struct Tree {
-    pub(crate) location: Location,
-    pub(crate) content: TreeContent,
+pub struct Tree {
+    pub location: Location,
+    pub content: TreeContent,
 }
 
 #[derive(Debug)]
-pub(crate) enum TreeContent {
+pub enum TreeContent {
     Null,
     Text(String),
     List(Vec<Tree>),
@@ -47,7 +47,7 @@ pub(crate) enum TreeContent {
 ///
 /// `text` may be an excerpt of a larger file. `first_line` is the number of the line on which it
 /// begins there, so that locations can refer to the whole file.
-pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
+pub fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
     let no_env = |_: &str| None;
     let base_dir = PathBuf::new();
@@ -60,7 +60,7 @@ pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, 
 /// Returns every scalar in `text`, for tests. Like a pgoutbox configuration, the text must be a
 /// single document without tags or duplicate keys.
 #[cfg(any(test, feature = "internals"))]
-pub(crate) fn scalars(text: &str) -> Result<Vec<Scalar>, ConfigError> {
+pub fn scalars(text: &str) -> Result<Vec<Scalar>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
     let no_env = |_: &str| None;
     let base_dir = PathBuf::new();
@@ -91,7 +91,7 @@ impl Tree {
 
     /// Returns the value at the dotted `path`. A key may itself contain dots, so `a.b` finds both
     /// `{a: {b: 1}}` and `{a.b: 1}`. If several entries match, the last one wins.
-    pub(crate) fn at(&self, path: &str) -> Option<&Self> {
+    pub fn at(&self, path: &str) -> Option<&Self> {
         let TreeContent::Map(entries) = &self.content else { return None };
         entries.iter().rev().find_map(|(key, value)| {
             let rest = path.strip_prefix(key.as_str())?;
@@ -102,19 +102,19 @@ impl Tree {
         })
     }
 
-    pub(crate) fn text(&self) -> Option<&str> {
+    pub fn text(&self) -> Option<&str> {
         match &self.content {
             TreeContent::Text(text) => Some(text),
             TreeContent::Null | TreeContent::List(_) | TreeContent::Map(_) => None,
         }
     }
 
-    pub(crate) fn text_at(&self, path: &str) -> Option<&str> {
+    pub fn text_at(&self, path: &str) -> Option<&str> {
         self.at(path)?.text()
     }
 
     /// Returns the number of values in this tree, including its root.
-    pub(crate) fn node_count(&self) -> usize {
+    pub fn node_count(&self) -> usize {
         match &self.content {
             TreeContent::Null | TreeContent::Text(_) => 1,
             TreeContent::List(items) => 1 + items.iter().map(Self::node_count).sum::<usize>(),
@@ -125,7 +125,7 @@ impl Tree {
     }
 
     /// Returns the total length of all keys and scalars in this tree.
-    pub(crate) fn text_bytes(&self) -> usize {
+    pub fn text_bytes(&self) -> usize {
         match &self.content {
             TreeContent::Null | TreeContent::Text(_) => self.text().map_or(0, str::len),
             TreeContent::List(items) => items.iter().map(Self::text_bytes).sum(),
@@ -137,7 +137,7 @@ impl Tree {
 
     /// Returns every scalar in file order, with paths relative to this tree. `null` becomes an
     /// empty string.
-    pub(crate) fn scalars(&self) -> Vec<Scalar> {
+    pub fn scalars(&self) -> Vec<Scalar> {
         let mut found = Vec::new();
         self.collect_scalars(String::new(), &mut found);
         found

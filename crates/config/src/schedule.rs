@@ -100,7 +100,7 @@ pub(super) fn find_conflict(
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn an_unsafe_schedule_is_a_configuration_error() {

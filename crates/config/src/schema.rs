@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_schema::Subjects;
 
 use super::ConfigError;
 use super::alerts::{EndpointConfig, parse_endpoint};
 use super::field::Field;
-use crate::schema::Subjects;
 
 /// A schema in a registry that implements Confluent's API.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct SchemaConfig {
     /// For Protobuf, the zero-based index of the payload's message type in its `.proto` file, with
     /// one index per level of nesting, outermost first. `None` selects the first message type.
     pub message_index: Option<Vec<u32>>,
-    /// The bytes to prepend to each payload. They are empty until [`crate::net::registry`] has
+    /// The bytes to prepend to each payload. They are empty until [`pgoutbox_net::registry`] has
     /// looked up the ID.
     pub prefix: Bytes,
     /// Whether events are sent although their subject has an encryption rule, which the relay
@@ -75,7 +75,7 @@ pub(super) fn parse_version(field: &Field<'_>) -> Result<Option<u32>, ConfigErro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     fn parse(schema: &str) -> Result<SchemaConfig, String> {
         let text = format!("source: {{postgres: {{url: x}}}}\nroutes:\n  - schema: {schema}\n");

@@ -5,11 +5,12 @@
 //! the HTTP port. The module also rejects the settings with which shards would duplicate or reorder
 //! events.
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::field::{Field, Fields};
 use super::{
     ColumnConfig, Config, ConfigError, OnOperation, Operation, PostgresConfig, TableConfig,
 };
-use crate::primitives::failure::Failure;
 
 /// The environment variable that overrides `shard.index`, so that all shards can use one file.
 pub const INDEX_VARIABLE: &str = "PGOUTBOX_SHARD";

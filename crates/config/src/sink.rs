@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tracing::warn;
+use pgoutbox_primitives::log::warn;
 
 use super::addressing::TOPIC_RULES;
 use super::amazon::parse_amazon;

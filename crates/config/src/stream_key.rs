@@ -71,7 +71,7 @@ fn join_sorted(addresses: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::parse;
+    use crate::tests::parse;
 
     fn key(url: &str, settings: &str) -> Option<String> {
         let text = format!("source: {{postgres: {{url: '{url}', {settings}}}}}");

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::unit::parse_duration;
 use serde::{Deserialize, Serialize};
 
 use super::field::{Field, Fields};
 use super::schedule::parse_schedule;
 use super::{ConfigError, ScheduleConfig, TablePattern};
-use crate::primitives::unit::parse_duration;
 
 /// The names of the roles, which are the keys that `columns` may have. They must match
 /// `outbox::Role::name`.

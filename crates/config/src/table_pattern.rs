@@ -85,7 +85,7 @@ fn name_regex(name: &str, has_wildcard: bool) -> Result<Regex, regex::Error> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn a_star_outside_quotes_stands_for_any_characters() {

@@ -15,7 +15,7 @@ const MAX_TOPIC_NAME_BYTES: usize = 249;
 
 /// The maximum length of an exchange name or routing key, which AMQP 0-9-1 encodes with a one-byte
 /// length.
-pub(crate) const MAX_AMQP_NAME_BYTES: usize = 255;
+pub const MAX_AMQP_NAME_BYTES: usize = 255;
 
 /// A parsed template. Any `${env:…}` and `${file:…}` has already been replaced with literal text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl TemplateText {
     ///
     /// The result must never change, or a resend would find its routes changed after an upgrade.
     /// It resembles `Debug` output, but does not depend on the names of our types and fields.
-    pub(crate) fn stable_encoding(&self) -> String {
+    pub fn stable_encoding(&self) -> String {
         let parts = self.parts.iter().map(|part| match part {
             TemplatePart::Literal(text) => format!("Literal({text:?})"),
             TemplatePart::Placeholder(name, filters) => {
@@ -235,7 +235,7 @@ pub(super) fn parse_placeholder(text: &str) -> Result<TemplatePart, String> {
 
 /// Checks a name against Kafka's own rule (`org.apache.kafka.common.internals.Topic`). librdkafka
 /// does not check it, and a broker would reject an illegal name on every retry.
-pub(crate) fn is_legal_topic_name(name: &[u8]) -> bool {
+pub fn is_legal_topic_name(name: &[u8]) -> bool {
     let legal = name.iter().all(|byte| is_topic_char(char::from(*byte)));
     (1..=MAX_TOPIC_NAME_BYTES).contains(&name.len()) && legal && name != b"." && name != b".."
 }

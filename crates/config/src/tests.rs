@@ -570,14 +570,14 @@ fn an_unreadable_file_is_named() {
     let error = Config::load(Path::new("/nonexistent/pgoutbox.yaml"), shard_flag).unwrap_err();
     insta::assert_snapshot!(error, @"/nonexistent/pgoutbox.yaml: cannot be read: No such file or directory (os error 2)");
     assert_eq!(
-        crate::primitives::failure::Failure::from(error).class(),
-        crate::primitives::failure::FailureClass::Configuration
+        pgoutbox_primitives::failure::Failure::from(error).class(),
+        pgoutbox_primitives::failure::FailureClass::Configuration
     );
 }
 
 #[test]
 fn every_example_in_the_connectors_folder_parses_without_environment_variables() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../connectors");
     let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let yaml = files.filter(|path| path.extension().is_some_and(|extension| extension == "yaml"));
     let read = |path: PathBuf| {

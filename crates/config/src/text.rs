@@ -15,7 +15,7 @@ const MAX_FILE_SIZE: u64 = 8 << 20;
 
 /// Reads and [decodes](decode) a regular file of any size, or up to [`MAX_FILE_SIZE`] from a device
 /// or pipe, which reports a size of 0 and may never end.
-pub(crate) fn read(path: &Path) -> io::Result<String> {
+pub fn read(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let size = file.metadata()?.len();
     read_up_to(file, size.max(MAX_FILE_SIZE))
@@ -23,7 +23,7 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
 
 /// Reads and [decodes](decode) a stream. Fails beyond [`MAX_FILE_SIZE`], so an endless stream is
 /// rejected too.
-pub(crate) fn read_stream(stream: impl Read) -> io::Result<String> {
+pub fn read_stream(stream: impl Read) -> io::Result<String> {
     read_up_to(stream, MAX_FILE_SIZE)
 }
 

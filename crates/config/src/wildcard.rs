@@ -3,12 +3,12 @@
 //! `match` compares both characters literally, but users often mean a wildcard or a list. The
 //! warning suggests the regular expression or YAML list to write instead.
 
+use pgoutbox_primitives::terminal::is_unprintable;
 use regex::Regex;
 
 use super::escape_references;
 use super::field::Field;
 use super::mistakes::LikelyMistake;
-use crate::primitives::terminal::is_unprintable;
 
 /// Returns a warning if a value of `field`, which is one entry of `match`, looks like a wildcard
 /// pattern or a comma-separated list. `texts` are the entry's values, with `${env:…}` and

@@ -309,7 +309,7 @@ fn location(marker: &Marker) -> Location {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     /// Returns the error for `text`, in an environment whose variable `X` has 100,000 bytes.
     fn error(text: &str) -> String {

@@ -24,17 +24,19 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-
-use super::http_client::encode_url_component;
-use crate::config::{AwsIam, Secret};
-use crate::primitives::failure::Failure;
 pub use cache::CredentialCache;
 pub use endpoint::{ConfiguredUrl, EndpointSettings};
 use identity::Identity;
+use pgoutbox_config::{AwsIam, Secret};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use signature::TOKEN_LIFETIME;
 pub use signer::Signer;
 
+use super::http_client::encode_url_component;
+
 /// Returns a token for the MSK cluster of these `brokers`, and the time when it expires.
+#[boxed]
 pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, SystemTime), Failure> {
     let region = brokers.iter().find_map(|broker| region_of(broker));
     sign_msk_token(&Identity::find(iam, region).await?, SystemTime::now())
@@ -42,6 +44,7 @@ pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, Syst
 
 /// Returns one token for each host and port in `servers`, in their order. A token serves as
 /// `user`'s password.
+#[boxed]
 pub async fn rds_tokens(
     iam: &AwsIam,
     servers: &[(&str, u16)],

@@ -10,10 +10,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use pgoutbox_config::{Secret, SecretCommand};
+use pgoutbox_primitives::failure::Failure;
 use rustix::process::{Pid, Signal, kill_process_group};
-
-use crate::config::{Secret, SecretCommand};
-use crate::primitives::failure::Failure;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -17,17 +17,17 @@ mod tests;
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use hyper::Response;
-use reqwest::header::{ACCEPT, CONTENT_TYPE};
-use reqwest::{Method, RequestBuilder, StatusCode, Url};
-
-use crate::config::{Credentials, TlsFiles, percent_encode};
 pub(super) use clients::HttpOptions;
 pub use clients::USER_AGENT;
 pub use error::{HttpError, root_cause_message};
+use hyper::Response;
 pub use loopback::LoopbackClient;
-pub(crate) use pool::RenewedPool;
+use pgoutbox_config::{Credentials, TlsFiles, percent_encode};
+use pgoutbox_primitives::boxed;
+pub use pool::RenewedPool;
 use redirect::RedirectedRequest;
+use reqwest::header::{ACCEPT, CONTENT_TYPE};
+use reqwest::{Method, RequestBuilder, StatusCode, Url};
 pub use retry::{is_temporary, retry_after};
 pub(super) use transport::Transport;
 pub use transport::proxy_for;
@@ -66,6 +66,7 @@ type HttpResult = Result<Response<Bytes>, HttpError>;
 
 impl Peer<'_> {
     /// Sends a GET request for `path`, which is appended to the URL's path and may have a query.
+    #[boxed]
     pub async fn get(&self, path: &str) -> HttpResult {
         let may_use_proxy = true;
         self.request(path, RequestBody::Nothing, may_use_proxy, is_temporary).await
@@ -78,12 +79,14 @@ impl Peer<'_> {
     }
 
     /// Posts a JSON document to `path`. The request may be retried, so it must be idempotent.
+    #[boxed]
     pub async fn post_json(&self, path: &str, json: Bytes) -> HttpResult {
         let may_use_proxy = true;
         self.request(path, RequestBody::Json(&json), may_use_proxy, is_temporary).await
     }
 
     /// Posts a form to the peer's URL. The request may be retried, so it must be idempotent.
+    #[boxed]
     pub async fn post_form(&self, form: &[(&str, &str)]) -> HttpResult {
         let may_use_proxy = true;
         let extra_path = "";
@@ -148,6 +151,7 @@ impl Peer<'_> {
 impl RelayPeer {
     /// Sends a GET request like [`Peer::get`], but does not retry a 503. From a relay, that status
     /// is a valid answer about its state, for example that it is not ready.
+    #[boxed]
     pub async fn get(&self, path: &str) -> HttpResult {
         let should_retry =
             |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
@@ -156,6 +160,7 @@ impl RelayPeer {
 
     /// Posts a command without any retry, because a command that failed may still have been
     /// applied.
+    #[boxed]
     pub async fn post_json(&self, path: &str, json: Bytes) -> HttpResult {
         let never_retry = |_: StatusCode| false;
         self.request(path, RequestBody::Json(&json), never_retry).await

@@ -5,7 +5,7 @@
 //! the system's CA certificates. `linger` keeps a sink's closed socket from delivering events.
 //!
 //! A *transient* failure ends by itself, and a *fixable* one needs an operator (see
-//! [`FailureClass`](crate::primitives::failure::FailureClass)).
+//! [`FailureClass`](pgoutbox_primitives::failure::FailureClass)).
 
 pub mod tls;
 pub mod system_roots;
@@ -25,8 +25,8 @@ pub mod aws {
     use std::future::{Ready, ready};
     use std::time::SystemTime;
 
-    use crate::config::{AwsIam, Secret};
-    use crate::primitives::failure::Failure;
+    use pgoutbox_config::{AwsIam, Secret};
+    use pgoutbox_primitives::failure::Failure;
 
     /// Stands in for the function that returns an Amazon MSK login token, and the time when it
     /// expires.

@@ -7,13 +7,12 @@
 use std::io;
 use std::time::Duration;
 
+use pgoutbox_primitives::sabotage::{self, Fault};
 use socket2::Socket;
-
-use crate::primitives::sabotage::{self, Fault};
 
 /// Sets `SO_LINGER` to zero, so that closing the socket resets the connection and discards its
 /// unsent data. Call this before the first write, which also covers a process that is killed.
-pub(crate) fn discard_on_close(socket: &Socket) -> io::Result<()> {
+pub fn discard_on_close(socket: &Socket) -> io::Result<()> {
     if sabotage::active(Fault::LingerAfterClose) {
         return Ok(());
     }

@@ -19,13 +19,12 @@ mod exporter;
 
 use std::time::Duration;
 
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::metrics::SpanMetrics;
+use pgoutbox_primitives::span::SpanQueue;
 use tokio::sync::oneshot;
-use tracing::warn;
-
-use crate::config::Config;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::SpanMetrics;
-use crate::primitives::span::SpanQueue;
 
 /// How long an exiting process waits for its last spans.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,12 +10,13 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use pgoutbox_config::{PasswordSource, Secret, text};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
 use super::command;
-use crate::config::{PasswordSource, Secret, text};
-use crate::primitives::failure::Failure;
 
 /// Returns the current password, and blocks while a command runs. `section` names the part of the
 /// configuration that contains `password` or `password_command`, for messages.
@@ -33,6 +34,7 @@ pub fn look_up_blocking(source: &PasswordSource, section: &str) -> Result<Secret
 }
 
 /// Returns the current password without blocking the async runtime.
+#[boxed]
 pub async fn look_up_async(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
     let source = source.clone();
     let section = section.to_owned();
@@ -76,8 +78,9 @@ fn read_password_file(path: &Path) -> Result<Secret, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::FailureClass;
+
     use super::*;
-    use crate::primitives::failure::FailureClass;
 
     fn read_file_with(content: &[u8]) -> Result<Secret, Failure> {
         let file = tempfile::NamedTempFile::new().unwrap();

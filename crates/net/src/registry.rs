@@ -11,8 +11,8 @@
 //! same prefix both times. That also holds across a restart, if the configuration names a fixed
 //! version of the schema.
 //!
-//! [`crate::schema`] defines the terms, such as *schema setting*, *primary*, *fallback*, *refresh*
-//! and *hold*.
+//! [`pgoutbox_schema`] defines the terms, such as *schema setting*, *primary*, *fallback*,
+//! *refresh* and *hold*.
 //!
 //! - `context` parses the names of Confluent's schema contexts.
 //! - `rules` reads a version's rules, such as those for encryption.
@@ -30,13 +30,15 @@ mod load;
 mod refresh;
 
 use bytes::Bytes;
+use pgoutbox_config::{RouteConfig, SchemaConfig};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use serde::Deserialize;
 
 use self::client::RegistryClient;
 pub use self::load::{LoadPurpose, LoadedSchemas, avro_by_id, load, load_prefix_rules};
 pub use self::refresh::{RefreshReport, refresh};
-use crate::config::{RouteConfig, SchemaConfig};
-use crate::primitives::failure::Failure;
 
 /// The registry's description of one version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -56,6 +58,7 @@ pub struct Schema {
 ///
 /// The failure is transient if a registry is unavailable, and fixable if a schema is missing or
 /// unusable.
+#[boxed]
 pub async fn resolve_route_schemas(
     routes: &mut [RouteConfig],
     purpose: LoadPurpose,
@@ -63,7 +66,7 @@ pub async fn resolve_route_schemas(
     for config in routes.iter_mut().filter_map(|route| route.schema.as_mut()) {
         let schema = fetch_schema_metadata(config, purpose).await?;
         let Schema { id, version, .. } = schema;
-        tracing::info!(
+        log::info!(
             subject = config.subject,
             version,
             id,
@@ -77,10 +80,10 @@ pub async fn resolve_route_schemas(
 
     let loaded = load(routes, purpose).await?;
     for version_description in &loaded.versions {
-        tracing::info!("{version_description}");
+        log::info!("{version_description}");
     }
     for (topic, failure) in &loaded.unusable {
-        tracing::warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked");
+        log::warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked");
     }
     log_rules(&loaded);
     Ok(loaded)
@@ -88,10 +91,10 @@ pub async fn resolve_route_schemas(
 
 fn log_rules(loaded: &LoadedSchemas) {
     for hold in &loaded.holds {
-        tracing::warn!(fix = hold.known_fix().unwrap_or_default(), "{hold}");
+        log::warn!(fix = hold.known_fix().unwrap_or_default(), "{hold}");
     }
     for warning in &loaded.warnings {
-        tracing::warn!("{warning}");
+        log::warn!("{warning}");
     }
 }
 
@@ -101,6 +104,7 @@ fn log_rules(loaded: &LoadedSchemas) {
 ///
 /// The failure is fixable if the schema is missing or access is denied, and transient if the
 /// registry is unavailable.
+#[boxed]
 pub async fn fetch_schema_metadata(
     config: &SchemaConfig,
     purpose: LoadPurpose,

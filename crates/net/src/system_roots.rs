@@ -2,8 +2,7 @@
 
 use openssl::x509::X509;
 use openssl::x509::store::X509StoreBuilderRef;
-
-use crate::primitives::failure::Failure;
+use pgoutbox_primitives::failure::Failure;
 
 /// Adds the system's CA certificates to `store`. If there are none, the failure tells the user to
 /// name a CA file in `setting`.

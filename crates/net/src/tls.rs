@@ -15,6 +15,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use pgoutbox_config::{HttpTls, TlsFiles};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -27,8 +30,6 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use self::system::{SYSTEM_VERIFIER, SystemVerifier};
-use crate::config::{HttpTls, TlsFiles};
-use crate::primitives::failure::Failure;
 
 /// Performs the TLS handshake over `socket`. The server's certificate must be valid for `host`, and
 /// `peer` is the server's name in messages.
@@ -37,7 +38,8 @@ use crate::primitives::failure::Failure;
 ///
 /// The failure is fixable for an unreadable file or an untrusted certificate, and transient for a
 /// network error.
-pub(crate) async fn connect(
+#[boxed]
+pub async fn connect(
     files: &TlsFiles,
     peer: &str,
     host: &str,
@@ -55,7 +57,7 @@ pub(crate) async fn connect(
 }
 
 /// Returns a fixable failure with `message` if a TLS error caused `error`, and `None` otherwise.
-pub(crate) fn as_tls_failure(error: &(dyn StdError + 'static), message: String) -> Option<Failure> {
+pub fn as_tls_failure(error: &(dyn StdError + 'static), message: String) -> Option<Failure> {
     let error = rustls_error(error)?;
     let failure = Failure::fixable(message).code("TLS").cause(error.clone());
     Some(match suggested_fix(error) {
@@ -93,7 +95,7 @@ fn suggested_fix(error: &Error) -> Option<&'static str> {
 }
 
 /// Finds the rustls error among `error` and its causes.
-pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
+pub fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref::<Error>() {
@@ -110,7 +112,7 @@ pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'
 ///
 /// `files.pinned` names a server certificate that is trusted in addition to the CAs, whatever its
 /// issuer and host names.
-pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
+pub fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,
         // The pinned certificate can verify the server by itself, so the system need not have any
@@ -141,10 +143,7 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
 /// A client for plain HTTP also needs a TLS configuration, because a proxy or a redirect may lead
 /// to TLS. It reads the system's CAs only when that happens. If one of its `files` is unusable, it
 /// trusts no CA instead of failing.
-pub(crate) fn http_client_config(
-    files: &TlsFiles,
-    is_https: bool,
-) -> Result<ClientConfig, Failure> {
+pub fn http_client_config(files: &TlsFiles, is_https: bool) -> Result<ClientConfig, Failure> {
     let config = if files.ca_file.is_some() || files.pinned.is_some() {
         client_config(files)
     } else {
@@ -178,7 +177,7 @@ fn config_with_roots(roots: RootCertStore, files: &TlsFiles) -> Result<ClientCon
 
 /// Reads the certificate and key of the relay's HTTP endpoint, and builds the server's
 /// configuration.
-pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failure> {
+pub fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failure> {
     let chain = read_certificates("http.tls.cert_file", &files.cert_file)?;
     let key = private_key(
         "http.tls.key_file",
@@ -199,7 +198,7 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
 
 /// Returns a failure if the certificate of the relay's HTTP endpoint has expired. The relay still
 /// serves with such a certificate, but its clients reject it.
-pub(crate) fn expired_certificate_failure(files: &HttpTls) -> Option<Failure> {
+pub fn expired_certificate_failure(files: &HttpTls) -> Option<Failure> {
     let chain = read_certificates("http.tls.cert_file", &files.cert_file).ok()?;
     let certificate = openssl::x509::X509::from_der(chain.first()?).ok()?;
     let end = certificate.not_after();
@@ -308,6 +307,6 @@ fn read_certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'s
     Ok(certificates)
 }
 
-pub(crate) fn unusable_file_failure(setting: &str, path: &Path) -> Failure {
+pub fn unusable_file_failure(setting: &str, path: &Path) -> Failure {
     Failure::fixable(format!("`{setting}` {} cannot be used", path.display())).code("TLS")
 }

@@ -4,8 +4,9 @@
 //! A backend that has a column history fills in a shape's [`ColumnBindings`]. Other backends leave
 //! them empty, and a configured name then means the column of that name.
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::{Column, OutboxEvent, Tuple, Value};
-use crate::primitives::failure::Failure;
 
 /// The error code of an event or table that lacks a column which the configuration uses.
 pub const MISSING_COLUMN_CODE: &str = "missing_column";
@@ -121,20 +122,20 @@ impl ReplacedKey {
 impl OutboxEvent {
     /// Returns why the event must wait for an operator after a migration, if it must.
     #[inline]
-    pub(crate) fn column_hold(&self) -> Option<&ColumnHold> {
+    pub fn column_hold(&self) -> Option<&ColumnHold> {
         let ColumnBindings { hold, replaced_keys, .. } = &self.shape.bindings;
         hold.as_ref().or_else(|| replaced_keys.iter().find_map(|key| key.hold_for(&self.tuple)))
     }
 
     /// See [`ColumnBindings::waits_for_gap`].
     #[inline]
-    pub(crate) fn waits_for_gap(&self) -> bool {
+    pub fn waits_for_gap(&self) -> bool {
         self.shape.bindings.waits_for_gap
     }
 
     /// Whether the event must wait under the table-wide key, whatever its route and its own key.
     #[inline]
-    pub(crate) fn is_held_table_wide(&self) -> bool {
+    pub fn is_held_table_wide(&self) -> bool {
         self.waits_for_gap() || self.column_hold().is_some()
     }
 
@@ -142,7 +143,7 @@ impl OutboxEvent {
     /// or `None` if there is nothing to fill in. The copy may be sent only if this event has no
     /// [hold](Self::column_hold).
     #[inline]
-    pub(crate) fn with_former_key(&self) -> Option<Self> {
+    pub fn with_former_key(&self) -> Option<Self> {
         let mut completed: Option<Self> = None;
         for key in &self.shape.bindings.replaced_keys {
             if key.is_unfilled(&self.tuple)

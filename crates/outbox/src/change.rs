@@ -2,8 +2,7 @@
 //! logical messages.
 
 use bytes::Bytes;
-
-use crate::primitives::lsn::Lsn;
+use pgoutbox_primitives::lsn::Lsn;
 
 /// The transaction that rows were committed in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Finds the column with a row's creation time, which latency metrics and receipts use, and parses
 //! PostgreSQL's timestamps.
 
+use pgoutbox_config::TableConfig;
+use pgoutbox_primitives::timestamp::Timestamp;
 use time::{Date, Month, Time};
 
 use super::{Column, ColumnBindings, OutboxEvent, Value, types};
-use crate::config::TableConfig;
-use crate::primitives::timestamp::Timestamp;
 
 const CREATED_AT: &str = "created_at";
 

@@ -35,11 +35,10 @@ pub mod pairs;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 pub use binding::{
     Binding, ColumnBindings, ColumnHold, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, ReplacedKey,
 };
+use bytes::Bytes;
 pub use change::{Column, LogicalMessage, Transaction};
 pub use created::{parse_timestamp_micros as time_micros, receipt_time_column};
 pub use declaration::Declaration;

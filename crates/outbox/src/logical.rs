@@ -14,13 +14,13 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use pgoutbox_config::{ColumnConfig, LogicalConfig, LogicalContent};
+use pgoutbox_primitives::lsn::Lsn;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::{Column, LogicalMessage, OutboxEvent, Role, Shape, Transaction, Tuple, Value, types};
-use crate::config::{ColumnConfig, LogicalConfig, LogicalContent};
-use crate::primitives::lsn::Lsn;
 
 /// The most shapes that are cached for one prefix. A full cache is cleared. Each distinct sequence
 /// of JSON member names and types needs its own shape, but an application writes only a few such
@@ -244,10 +244,10 @@ fn generate_id(lsn: Lsn, transaction: &Transaction) -> String {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use pgoutbox_config::Config;
 
     use super::*;
-    use crate::config::Config;
-    use crate::outbox::RoleSource;
+    use crate::RoleSource;
 
     /// The arbitrary LSN of every test message. Its digits reappear at the end of a generated ID.
     const LSN: u64 = 0x16b_3748;

@@ -4,10 +4,10 @@
 use std::fmt;
 use std::str::FromStr;
 
+use pgoutbox_primitives::lsn::Lsn;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::outbox::Transaction;
-use crate::primitives::lsn::Lsn;
+use crate::Transaction;
 
 /// The location of one event. An event in the WAL has the same place however often it is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,8 +62,9 @@ impl<'de> Deserialize<'de> for Place {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::lsn::Lsn;
+
     use super::*;
-    use crate::primitives::lsn::Lsn;
 
     #[test]
     fn a_place_round_trips_through_text_and_malformed_text_is_rejected() {

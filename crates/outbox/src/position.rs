@@ -3,10 +3,10 @@
 
 use std::fmt;
 
+use pgoutbox_primitives::lsn::Lsn;
 use serde::{Deserialize, Serialize};
 
 use super::Place;
-use crate::primitives::lsn::Lsn;
 
 /// A point in a source's stream. The relay only compares positions, and hands them back to the
 /// source.

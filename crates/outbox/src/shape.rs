@@ -2,10 +2,10 @@
 //! each role.
 
 use bytes::Bytes;
+use pgoutbox_config::{ColumnConfig, TableConfig, did_you_mean, most_similar};
+use pgoutbox_primitives::failure::Failure;
 
 use super::{Binding, Column, ColumnBindings, Role, RoleSource, Shape};
-use crate::config::{ColumnConfig, TableConfig, did_you_mean, most_similar};
-use crate::primitives::failure::Failure;
 
 impl Shape {
     /// Builds the shape of the configured table `config`, whose rows have these `columns` in this
@@ -114,10 +114,11 @@ fn missing_column_failure(config: &TableConfig, role: Role, columns: &[Column]) 
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::Config;
+    use pgoutbox_primitives::failure::FailureClass;
+
     use super::*;
-    use crate::config::Config;
-    use crate::outbox::types;
-    use crate::primitives::failure::FailureClass;
+    use crate::types;
 
     /// Returns the configuration of `public.outbox`, in which `columns` maps role names to their
     /// settings.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::{sleep, timeout};
 
 use super::login::log_in;
@@ -15,7 +17,6 @@ use super::pooler::{DIRECT_OPTION, REQUIRE_DIRECT_SQL};
 use super::servers::Servers;
 use super::session::SqlSession;
 use super::settings::Settings;
-use crate::primitives::failure::Failure;
 
 /// During the search for the primary, how long a server may take before the next one is tried in
 /// parallel.
@@ -23,6 +24,7 @@ const PARALLEL_ATTEMPT_DELAY: Duration = Duration::from_secs(3);
 
 /// Connects and logs in to the first suitable server. Each server gets `settings.connect_timeout`.
 /// A failure names the server, but never the password.
+#[boxed]
 pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let with_password = &password::with_current_password(settings).await?;
     let mut servers = Servers::new(with_password);

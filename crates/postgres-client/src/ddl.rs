@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_duration;
 use tokio::time::{Instant, sleep};
 
 use super::error::LOCK_NOT_AVAILABLE;
 use super::limits::Limits;
 use super::session::SqlSession;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_duration;
 
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: BackoffPolicy =
@@ -25,6 +26,7 @@ SELECT pid, xact_start, query FROM pg_stat_activity WHERE datname = current_data
 impl SqlSession {
     /// Runs `sql` as one transaction that waits `LOCK_TIMEOUT` for a lock, and retries it for up to
     /// `timeout`.
+    #[boxed]
     pub async fn ddl(&self, doing: &str, sql: &str, timeout: Duration) -> Result<(), Failure> {
         self.ddl_with_limits(doing, Limits::INHERITED, sql, timeout).await
     }
@@ -32,6 +34,7 @@ impl SqlSession {
     /// Runs `sql` like [`ddl`](Self::ddl), but with the timeouts in `limits` instead of those that
     /// it would inherit from the SQL session. The lock timeout is always `LOCK_TIMEOUT`,
     /// whatever `limits` says.
+    #[boxed]
     pub async fn ddl_with_limits(
         &self,
         doing: &str,

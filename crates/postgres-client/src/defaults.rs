@@ -5,9 +5,9 @@
 use std::io;
 use std::path::Path;
 
-use crate::config::conninfo::Pairs;
-use crate::config::text;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::conninfo::Pairs;
+use pgoutbox_config::text;
+use pgoutbox_primitives::failure::Failure;
 
 /// Maps libpq's environment variables to their keys. Besides those that the relay supports, it
 /// lists those that affect security or the choice of server, so that they are rejected instead

@@ -4,11 +4,11 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::time::Instant;
 
 use super::settings::{Host, Settings};
-use crate::primitives::failure::Failure;
 
 /// Connects to the first address of the host that answers. `prepare` gets each TCP socket before it
 /// connects.

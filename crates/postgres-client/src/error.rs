@@ -7,11 +7,11 @@
 use std::error::Error as StdError;
 use std::io;
 
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use tokio_postgres::error::SqlState;
 
 use super::server_error::ServerError;
 use super::tls;
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// The first two characters of the SQLSTATEs of internal errors.
 pub const INTERNAL_ERROR_CLASS: &str = "XX";

@@ -1,11 +1,13 @@
 //! Wraps the built-in PostgreSQL functions that the backend and the commands call, each in a single
 //! query.
 
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{MAX_DURATION, at_most, parse_duration};
+
 use super::SqlSession;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{MAX_DURATION, at_most, parse_duration};
 
 const SNAPSHOT_SQL: &str = "SELECT coalesce($1::text::pg_snapshot, pg_current_snapshot())::text";
 
@@ -16,17 +18,20 @@ const TERMINATE_BACKEND_SQL: &str = "SELECT pg_terminate_backend($1)";
 
 /// Returns the text of the `given` snapshot after the server has validated it, or of the current
 /// snapshot if none is given.
+#[boxed]
 pub async fn snapshot(session: &SqlSession, given: Option<&str>) -> Result<String, Failure> {
     Ok(session.query_one("reading a snapshot", SNAPSHOT_SQL, &[&given]).await?.get(0))
 }
 
 /// Returns the server's current time in PostgreSQL's text format.
+#[boxed]
 pub async fn now(session: &SqlSession) -> Result<String, Failure> {
     Ok(session.query_one("reading the time", "SELECT now()::text", &[]).await?.get(0))
 }
 
 /// Returns the WAL insert position. Do not call this in polling mode, which must work on servers
 /// that forbid the WAL functions.
+#[boxed]
 pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     let doing = "reading the current WAL position";
     let sql = "SELECT pg_current_wal_insert_lsn()::text";
@@ -36,6 +41,7 @@ pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
 
 /// Returns the current end of the WAL, and makes the server flush up to there, because a slot reads
 /// only flushed WAL. Committing a transaction that has an ID causes that flush.
+#[boxed]
 pub async fn flushed_wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     let end = wal_end(session).await?;
     session.batch("flushing the WAL", "SELECT pg_current_xact_id()").await?;
@@ -43,6 +49,7 @@ pub async fn flushed_wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
 }
 
 /// Returns the timeline that the server is writing.
+#[boxed]
 pub async fn timeline(session: &SqlSession) -> Result<u32, Failure> {
     // The timeline is the first 8 hexadecimal digits of the current WAL file's name, and the cast
     // to `oid` makes it a `u32`. `pg_control_checkpoint` would report the old timeline for a
@@ -52,12 +59,14 @@ pub async fn timeline(session: &SqlSession) -> Result<u32, Failure> {
     Ok(session.query_one("reading the timeline", sql, &[]).await?.get(0))
 }
 
+#[boxed]
 pub async fn terminate_backend(session: &SqlSession, doing: &str, pid: i32) -> Result<(), Failure> {
     session.query(doing, TERMINATE_BACKEND_SQL, &[&pid]).await.map(drop)
 }
 
 /// Parses a time that the user has given: an age such as `2h`, or any timestamp that PostgreSQL
 /// accepts. Returns `None` only if `text` is `None`.
+#[boxed]
 pub async fn parse_time(
     session: &SqlSession,
     text: Option<&str>,

@@ -6,13 +6,13 @@
 
 use std::slice;
 
+use pgoutbox_config::conninfo;
+use pgoutbox_config::conninfo::url::is_known_parameter;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::settings::Settings;
 use super::{defaults, passfile};
-use crate::config::conninfo;
-use crate::config::conninfo::url::is_known_parameter;
-use crate::primitives::failure::Failure;
 
 /// Fuzzes the parser with each line of `bytes`, first as a connection string and then as the
 /// password within one.

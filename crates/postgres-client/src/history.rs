@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::sabotage;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::settings::Host;
-use crate::primitives::sabotage;
 
 /// How long a rejected password is retried, so that its file or command can catch up with a
 /// rotation.

@@ -74,6 +74,7 @@ pub use limits::{Limits, QuerySetting};
 pub use listener::listen;
 pub use platform::{HostingPlatform, ManagedServer};
 pub use recurring::{RESULT_TYPE_CHANGED, Recurring};
+pub use remedy::{RenderRemedy, WithRemedy};
 pub use renewed::{Connector, RenewedSession, renew_after};
 pub use required_role::SERVER_ROLE_SQL;
 pub use server_error::{ServerError, condition_name};

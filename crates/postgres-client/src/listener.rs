@@ -4,6 +4,8 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -16,11 +18,11 @@ use super::pooler::{self, DIRECT_OPTION, REQUIRE_DIRECT_SQL};
 use super::servers::Servers;
 use super::session::SqlSession;
 use super::settings::Settings;
-use crate::primitives::failure::Failure;
 
 /// Listens on `channel` on the first suitable server, and signals `notified` for each notification
 /// until the returned session is dropped. Returns `None` behind a connection pooler, where the
 /// notifications could reach another client.
+#[boxed]
 pub async fn listen(
     settings: &Settings,
     application_name: &str,

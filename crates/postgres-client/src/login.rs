@@ -13,7 +13,9 @@ use std::io;
 use std::pin::Pin;
 
 use bytes::BytesMut;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::message::frontend;
+use stream::{NoopTlsConnector, SqlSocket, SqlStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::spawn_blocking;
@@ -27,8 +29,6 @@ use super::dial::dial;
 use super::error::sql_failure;
 use super::settings::{Host, Settings};
 use super::tls::{self, Fallback};
-use crate::primitives::failure::Failure;
-use stream::{NoopTlsConnector, SqlSocket, SqlStream};
 
 /// The error text of tokio-postgres if the server asks for a password and none is configured.
 const PASSWORD_MISSING: &str = "password missing";

@@ -1,10 +1,10 @@
 //! Words the fix for a login that the server has refused, for SQL and replication connections.
 
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::settings::{Host, Settings, SslMode};
 use super::{HasSqlState as _, SqlState};
-use crate::primitives::failure::Failure;
 
 /// Adds a fix to a common login error that has none. `server` has the settings of the failed
 /// attempt, including the password that it used.
@@ -67,8 +67,9 @@ fn password_fix(server: &Settings) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::Secret;
+
     use super::*;
-    use crate::config::Secret;
 
     fn fix(url: &str, password: &str, code: &str) -> String {
         let server = Settings::parse(url, Some(&Secret::new(password))).unwrap();

@@ -2,9 +2,10 @@
 //! relay's SQL depends on. A role, a database or a pooler's other clients may have changed any of
 //! them.
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::limits::Limits;
 use super::session::SqlSession;
-use crate::primitives::failure::Failure;
 
 /// The name and SQL value of each parameter. `search_path` is empty because every name in the
 /// relay's SQL is qualified. JIT is off because compiling would take longer than the queries.

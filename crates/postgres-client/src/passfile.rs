@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::{env, fs, io};
 
-use tracing::warn;
+use pgoutbox_config::{Secret, text};
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::shell;
 
 use super::settings::{Host, Settings};
-use crate::config::{Secret, text};
-use crate::primitives::shell;
 
 /// The default directories of the server's Unix socket. A connection through one of them matches
 /// `localhost` in the file.

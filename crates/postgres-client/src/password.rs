@@ -6,12 +6,12 @@
 
 use std::thread;
 
+use pgoutbox_config::{AwsIam, PasswordSource, Secret};
+use pgoutbox_net::{aws, password};
+use pgoutbox_primitives::failure::Failure;
 use tokio::runtime;
 
 use super::{Host, Settings};
-use crate::config::{AwsIam, PasswordSource, Secret};
-use crate::net::{aws, password};
-use crate::primitives::failure::Failure;
 
 /// The section of the configuration that has the password settings. Error messages name it.
 const CONFIG_SECTION: &str = "source.postgres";

@@ -3,9 +3,11 @@
 //! These platforms reject or undo `ALTER SYSTEM`, so the fix of a finding must use their own way of
 //! changing a setting.
 
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
+
 use super::SqlSession;
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostingPlatform {
@@ -81,6 +83,7 @@ pub struct ManagedServer {
 
 impl ManagedServer {
     /// Detects the platform of the connected server. Returns `None` if it is self-managed.
+    #[boxed]
     pub async fn detect(session: &SqlSession) -> Result<Option<Self>, Failure> {
         let (roles, settings): (Vec<_>, Vec<_>) =
             PLATFORM_SIGNATURES.iter().map(|(_, role, setting)| (*role, *setting)).unzip();
@@ -193,8 +196,9 @@ fn in_megabytes(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
-    use crate::postgres::client::Settings;
+    use pgoutbox_config::Config;
+
+    use crate::Settings;
 
     #[test]
     fn the_examples_in_the_documentation_are_valid() {

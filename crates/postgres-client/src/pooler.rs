@@ -9,8 +9,9 @@
 //! sessions between transactions has to invent that ID, in order to route cancellations itself. So
 //! the session is dedicated if the announced ID is that of the process which runs its statements.
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::settings::{Host, Settings};
-use crate::primitives::failure::Failure;
 
 /// A startup option that sets a custom parameter without any effect. A pooler either rejects it or
 /// does not forward it.

@@ -14,6 +14,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
@@ -21,7 +22,6 @@ use tokio_postgres::{Error, Row};
 
 use super::limits::Limits;
 use super::session::{SqlSession, as_json_rows};
-use crate::primitives::failure::Failure;
 
 /// The code of the transient failure when DDL has changed the type of a column that a prepared
 /// statement returns. The next attempt prepares the statement again.

@@ -3,31 +3,35 @@
 //! A self-managed server gets SQL. A cloud service or a cluster manager such as Patroni has its own
 //! way to change settings.
 
+use pgoutbox_primitives::advice::RECOVER;
+use pgoutbox_report::finding::{Finding, Remedy};
 use postgres_protocol::escape::escape_identifier;
 
 use super::{HostingPlatform, ManagedServer};
-use crate::primitives::advice::RECOVER;
-use crate::report::finding::{Finding, Remedy};
 
-impl Finding {
+/// Lets a finding take its fix from a remedy.
+pub trait WithRemedy {
     /// Sets the fix to the instructions for a self-managed server, and keeps `remedy` so that it
     /// can be rendered for a platform later.
     #[must_use]
-    pub fn remedy(self, remedy: Remedy) -> Self {
+    fn remedy(self, remedy: Remedy) -> Self;
+}
+
+impl WithRemedy for Finding {
+    fn remedy(self, remedy: Remedy) -> Self {
         Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
     }
 }
 
-impl Remedy {
-    /// Builds the remedy of changing a setting that takes effect on reload. In the instructions,
-    /// `note` follows the command in parentheses, unless it is empty. No text precedes the command.
-    pub fn set(name: &'static str, value: impl Into<String>, note: &'static str) -> Self {
-        Self::Reload { intro: "", name, value: value.into(), note }
-    }
-
+/// Words a remedy for a PostgreSQL server.
+pub trait RenderRemedy {
     /// Returns the instructions for the `managed` server, or those for a self-managed one if it is
     /// `None`.
-    pub fn render(&self, managed: Option<&ManagedServer>) -> String {
+    fn render(&self, managed: Option<&ManagedServer>) -> String;
+}
+
+impl RenderRemedy for Remedy {
+    fn render(&self, managed: Option<&ManagedServer>) -> String {
         let instructions_to_set = |name: &str, value: &str| match managed {
             Some(managed) => managed.instructions_to_set(name, value),
             None => alter_system(name, value),

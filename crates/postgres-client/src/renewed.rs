@@ -12,14 +12,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::connect::connect;
 use super::error::CANNOT_CONNECT_NOW;
 use super::session::SqlSession;
 use super::settings::Settings;
-use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::Failure;
 
 /// A smart shutdown is noticed after this long at the latest.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
@@ -86,7 +87,8 @@ impl RenewedSession {
 
     /// Returns the connection, after opening or renewing it if necessary. If this call fails or is
     /// canceled, no connection remains open.
-    pub async fn get(&mut self) -> Result<&SqlSession, Failure> {
+    #[boxed]
+    pub async fn get<'a>(&'a mut self) -> Result<&'a SqlSession, Failure> {
         let (session, _) = self.get_with_generation().await?;
         Ok(session)
     }
@@ -94,7 +96,8 @@ impl RenewedSession {
     /// Like [`get`](Self::get), but also returns a number that grows with each new connection. It
     /// tells the caller when to discard what belongs to one connection, such as prepared
     /// statements.
-    pub async fn get_with_generation(&mut self) -> Result<(&SqlSession, u64), Failure> {
+    #[boxed]
+    pub async fn get_with_generation<'a>(&'a mut self) -> Result<(&'a SqlSession, u64), Failure> {
         let usable = self.open.take().filter(|open| !open.session.is_closed());
         let open = match usable {
             Some(open) if Instant::now() < open.renew_at => open,

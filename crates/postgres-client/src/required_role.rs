@@ -1,7 +1,7 @@
 //! Implements libpq's `target_session_attrs`, which says what role a server must have. A connection
 //! skips the servers in its host list that have another role.
 
-use crate::primitives::failure::Failure;
+use pgoutbox_primitives::failure::Failure;
 
 /// Returns two text columns: whether the server is a standby (`true`), and whether it is read-only
 /// by default (`on`).

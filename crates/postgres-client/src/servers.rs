@@ -3,13 +3,14 @@
 //! [`Servers`] yields them in the order in which to try them, and combines their failures. A server
 //! is suitable if its role, primary or standby, matches `target_session_attrs`.
 
+use pgoutbox_config::PasswordSource;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+
 use super::history::LoginHistory;
 use super::login_fix::with_login_fix;
 use super::passfile;
 use super::required_role::RequiredRole;
 use super::settings::{Host, Settings};
-use crate::config::PasswordSource;
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// SQLSTATE invalid_password.
 const WRONG_PASSWORD: &str = "28P01";

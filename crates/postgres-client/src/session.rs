@@ -24,13 +24,16 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use futures_util::future::join3;
 use parking_lot::Mutex;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Error, Row, SimpleQueryMessage, SimpleQueryRow};
-use tracing::debug;
 
 use super::bind::with_inferred_types;
 use super::connect::find_primary;
@@ -40,8 +43,6 @@ use super::limits::{Limits, QuerySetting};
 use super::recurring::PreparedStatements;
 use super::required_role::SERVER_ROLE_SQL;
 use super::settings::Settings;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
 
 /// The backoff between searches for a new primary while a query gets no response.
 const PRIMARY_PROBE_BACKOFF: BackoffPolicy =
@@ -300,6 +301,7 @@ impl SqlSession {
     }
 
     /// Runs `sql`, and returns all its rows.
+    #[boxed]
     pub async fn query(
         &self,
         doing: &str,
@@ -314,6 +316,7 @@ impl SqlSession {
     /// Like [`query`](Self::query), but makes the planner use an index for `ORDER BY` if it can.
     /// With outdated statistics, the planner would otherwise sort all remaining rows for each
     /// page. An open transaction keeps its own planner settings.
+    #[boxed]
     pub async fn query_in_index_order(
         &self,
         doing: &str,
@@ -332,6 +335,7 @@ impl SqlSession {
         self.await_response(doing, sql, rows).await
     }
 
+    #[boxed]
     pub async fn query_opt(
         &self,
         doing: &str,
@@ -343,6 +347,7 @@ impl SqlSession {
         self.await_response(doing, sql, row).await
     }
 
+    #[boxed]
     pub async fn query_one(
         &self,
         doing: &str,
@@ -434,6 +439,7 @@ impl SqlSession {
     }
 
     /// Whether `sql` returns any row.
+    #[boxed]
     pub async fn has_rows(&self, doing: &str, limits: Limits, sql: &str) -> Result<bool, Failure> {
         let rows = self.query_text_rows(doing, limits, sql).await?;
         Ok(!rows.is_empty())
@@ -441,6 +447,7 @@ impl SqlSession {
 
     /// Runs one or more statements as one transaction, and returns the rows of all of them with
     /// their values in text format.
+    #[boxed]
     pub async fn query_text_rows(
         &self,
         doing: &str,
@@ -487,6 +494,7 @@ impl SqlSession {
     /// Counts the rows of `sql` that arrive before the server fails to send a row, as with an
     /// invalid encoding. Returns `None` if all rows arrive. An error that a retry could avoid, such
     /// as a lost connection, is returned as a failure.
+    #[boxed]
     pub async fn count_rows_before_error(
         &self,
         doing: &str,
@@ -511,11 +519,13 @@ impl SqlSession {
     }
 
     /// Runs several statements as one transaction, or as part of the open one.
+    #[boxed]
     pub async fn batch(&self, doing: &str, sql: &str) -> Result<(), Failure> {
         self.execute(doing, Limits::INHERITED, sql).await
     }
 
     /// Like [`batch`](Self::batch), with limits.
+    #[boxed]
     pub async fn execute(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
         let deadline = self.deadline_for(limits);
         let script = self.prefix_settings(limits, sql);
@@ -524,6 +534,7 @@ impl SqlSession {
 
     /// Applies `limits` to all later statements. Do not call this behind a pooler, where they would
     /// affect other clients.
+    #[boxed]
     pub async fn set_limits(&self, doing: &str, limits: Limits) -> Result<(), Failure> {
         self.deadline.on_set_for_session(limits);
         self.batch(doing, &limits.session_sql()).await
@@ -532,12 +543,14 @@ impl SqlSession {
     /// Runs a statement that PostgreSQL rejects inside a transaction, and waits as long as it
     /// takes. No preamble can precede it, so behind a pooler it runs with whatever parameters
     /// the server session has.
+    #[boxed]
     pub async fn outside_transaction(&self, doing: &str, sql: &str) -> Result<(), Failure> {
         self.await_response_within(doing, sql, UNLIMITED_WAIT, self.client.batch_execute(sql)).await
     }
 
     /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it
     /// back.
+    #[boxed]
     pub async fn begin(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
         let begin = format!("BEGIN; {}", self.prefix_settings(limits, sql));
         self.deadline.on_set_for_transaction(limits);
@@ -545,10 +558,12 @@ impl SqlSession {
         self.batch(doing, &begin).await
     }
 
+    #[boxed]
     pub async fn commit(&self, doing: &str) -> Result<(), Failure> {
         self.end_transaction(doing, "COMMIT").await
     }
 
+    #[boxed]
     pub async fn rollback(&self, doing: &str) -> Result<(), Failure> {
         self.end_transaction(doing, "ROLLBACK").await
     }

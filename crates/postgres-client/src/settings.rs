@@ -16,14 +16,15 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::defaults;
-use super::required_role::RequiredRole;
-use crate::config::{Config, PasswordSource, PostgresConfig, Secret, SourceMode, conninfo};
-use crate::primitives::failure::Failure;
 pub use auth::{AuthMethod, AuthMethods};
 pub use keepalive::Keepalive;
+use pgoutbox_config::{Config, PasswordSource, PostgresConfig, Secret, SourceMode, conninfo};
+use pgoutbox_primitives::failure::Failure;
 pub use ssl::{ClientIdentity, Encryption, SslMode, TlsVersion};
 use warnings::Warnings;
+
+use super::defaults;
+use super::required_role::RequiredRole;
 
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -238,9 +239,10 @@ fn parse_connect_timeout(value: &str) -> Result<Duration, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::FailureClass;
+
     use super::super::servers::Servers;
     use super::*;
-    use crate::primitives::failure::FailureClass;
 
     fn parse(text: &str) -> Settings {
         Settings::parse_with_environment(text, None, &|_| None).unwrap()

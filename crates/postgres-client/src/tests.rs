@@ -2,9 +2,10 @@
 //!
 //! The word `hush` stands for a secret, which must never appear in an error.
 
+use pgoutbox_config::PercentError;
+use pgoutbox_config::conninfo::{ConninfoError, parse_pairs};
+
 use super::Settings;
-use crate::config::PercentError;
-use crate::config::conninfo::{ConninfoError, parse_pairs};
 
 #[track_caller]
 fn assert_parses_to(text: &str, expected: &[(&str, &str)]) {

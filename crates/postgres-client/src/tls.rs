@@ -16,15 +16,15 @@ mod name;
 
 use std::net::IpAddr;
 
+pub use failures::{handshake_failed, handshake_interrupted, rejection_fix};
+pub use fallback::Fallback;
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
 use openssl::ssl::{Ssl, SslRef};
+use pgoutbox_primitives::failure::Failure;
 
 use super::settings::{Settings, SslMode};
-use crate::primitives::failure::Failure;
-pub use failures::{handshake_failed, handshake_interrupted, rejection_fix};
-pub use fallback::Fallback;
 
 /// The code that a TLS failure has in place of a SQLSTATE.
 const TLS_FAILURE_CODE: &str = "TLS";

@@ -41,10 +41,10 @@ mod force;
 mod status;
 pub mod worker;
 
-pub use crate::postgres::store::resend_job::{
+pub use force::force_cancel;
+pub use pgoutbox_postgres_store::resend_job::{
     ResendFilter, ResendJob, SelectedRow, cancel, read, submit_all,
 };
-pub use force::force_cancel;
 pub use rows::{ResendTable, ResendTotals};
 pub use status::{IncompleteStatus, OpenResend};
 pub use worker::ResendSignal;

@@ -17,6 +17,12 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use fallible_iterator::FallibleIterator;
+use pgoutbox_postgres_client::pooler::REQUIRE_DIRECT_SQL;
+use pgoutbox_postgres_client::{
+    self as client, HasSqlState as _, SERVER_ROLE_SQL, Servers, Settings, SqlState,
+};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use postgres_protocol::escape::escape_identifier;
 use postgres_protocol::message::backend::{
     COPY_OUT_RESPONSE_TAG, DataRowBody, ErrorFields, Header, Message,
@@ -27,12 +33,6 @@ use tokio::time::Instant;
 use super::pacing::MAX_NEARBY_ROUND_TRIP;
 use super::sender_timeout;
 use super::socket::Transport;
-use crate::postgres::client::pooler::REQUIRE_DIRECT_SQL;
-use crate::postgres::client::{
-    self, HasSqlState as _, SERVER_ROLE_SQL, Servers, Settings, SqlState,
-};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 /// No response before CopyBoth comes near this size, so a larger one means that the peer is not
 /// PostgreSQL.

@@ -9,6 +9,9 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::window::Window;
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::message::backend::{Header, Message};
 use tokio::time::Instant;
@@ -16,9 +19,6 @@ use tokio::time::Instant;
 use super::connection::Connection;
 use super::socket::{Socket, Transport};
 use super::stream::{FillOutcome, Stream};
-use crate::postgres::client::Settings;
-use crate::primitives::failure::Failure;
-use crate::primitives::window::Window;
 
 /// The `application_name`, and no override of `wal_sender_timeout`.
 const LOGIN_PARAMETERS: (&str, Option<Duration>) = ("fuzz", None);

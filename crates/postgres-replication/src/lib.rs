@@ -33,7 +33,7 @@ pub mod sender_timeout;
 mod connection;
 mod stream;
 pub mod pgoutput;
-pub(super) mod walsender;
+pub mod walsender;
 pub mod standbys;
 #[cfg(feature = "internals")]
 pub mod fuzz;

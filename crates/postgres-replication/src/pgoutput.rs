@@ -17,9 +17,8 @@
 mod decode;
 
 use bytes::Bytes;
-
-use crate::outbox::{Column, LogicalMessage, Transaction};
-use crate::primitives::lsn::Lsn;
+use pgoutbox_outbox::{Column, LogicalMessage, Transaction};
+use pgoutbox_primitives::lsn::Lsn;
 
 /// A pgoutput message, reduced to the fields that the relay needs. Each variant's comment starts
 /// with its type byte.

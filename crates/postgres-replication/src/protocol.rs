@@ -7,11 +7,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use postgres_protocol::message::backend::{COPY_DATA_TAG, Message};
 
 use super::connection::{connection_failure, server_failure};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 /// Completes the error message "cannot …".
 pub(super) const READ_ERROR_CONTEXT: &str = "read the replication stream";

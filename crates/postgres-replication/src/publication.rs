@@ -25,20 +25,19 @@ mod patterns;
 mod coverage;
 mod stranger;
 
+use std::collections::HashMap;
+
 pub use coverage::{Coverage, coverage, missing_table_failure, renamed_table_fix};
 pub use family::Family;
 pub use hypertable::{UncoveredHypertable, is_hypertable};
 pub use patterns::{configured_tables, matching_tables, matching_tables_sql};
+use pgoutbox_config::{OnOperation, Operation, PostgresConfig, TableConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
+use postgres_protocol::escape::escape_identifier;
 pub use stranger::{StreamedTable, UnconfiguredTable, identify_unconfigured_table};
 
-use std::collections::HashMap;
-
-use postgres_protocol::escape::escape_identifier;
-
 use super::quote::{TableName, fill_template, literal};
-use crate::config::{OnOperation, Operation, PostgresConfig, TableConfig};
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
 
 /// Whether `failure`, which ended a replication stream, means that the publication did not exist
 /// when the decoded change was written.

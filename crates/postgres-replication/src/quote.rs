@@ -3,11 +3,10 @@
 
 use std::fmt;
 
+use pgoutbox_config::TableConfig;
+use pgoutbox_primitives::terminal;
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
-
-use crate::config::TableConfig;
-use crate::primitives::terminal;
 
 /// A table's name: `Display` gives `schema.table` for people, [`TableName::sql`] quotes it for SQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]

@@ -1,8 +1,9 @@
 //! Provides SQL for the code that scans, identifies or changes rows of the application's tables.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
+
 use super::quote::{TableName, literal};
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
 
 /// Precedes a statement that may fire the application's triggers. It restores the role's own
 /// `search_path`, which the relay's SQL sessions override and the triggers may rely on.

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
 
 /// Applies if nobody has set the timeout. It is shorter than PostgreSQL's default, because a relay
 /// whose host has vanished keeps its slot for this long, and no standby can deliver meanwhile.

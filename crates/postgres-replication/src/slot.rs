@@ -18,6 +18,11 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
+use pgoutbox_config::{Origin, PostgresConfig};
+use pgoutbox_postgres_client::{HasSqlState as _, Limits, Settings, SqlSession, SqlState, connect};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use tokio::runtime::Handle;
@@ -27,11 +32,7 @@ pub use self::copy::{copy, enable_failover, supports_failover};
 use self::waited_for::{SlotCreationBlocker, creation_timeout_failure, find_and_log_blockers};
 use super::Connection;
 use super::quote::literal;
-use crate::config::{Origin, PostgresConfig};
-use crate::postgres::client::{HasSqlState as _, Limits, Settings, SqlSession, SqlState, connect};
-use crate::postgres::replication::walsender::IS_BUSY_SQL;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
+use crate::walsender::IS_BUSY_SQL;
 
 /// The only output plugin that the relay reads.
 pub const PLUGIN: &str = "pgoutput";
@@ -170,6 +171,7 @@ impl SlotInfo {
 }
 
 /// Looks up the slot `name`, in any database of the cluster.
+#[boxed]
 pub async fn describe(session: &SqlSession, name: &str) -> Result<Option<SlotInfo>, Failure> {
     Ok(session
         .read(
@@ -282,6 +284,7 @@ pub async fn create(
 
 /// Waits while another backend is creating the slot `name`, and logs the transactions that block
 /// it. Afterwards, the slot either has a position or does not exist.
+#[boxed]
 pub async fn wait_until_created(
     session: &SqlSession,
     name: &str,

@@ -7,17 +7,17 @@ use std::os::fd::BorrowedFd;
 use std::thread;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::tls::Fallback;
+use pgoutbox_postgres_client::{Settings, dial};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::encrypted::BufferedTls;
 use super::pacing::{MAX_NEARBY_ROUND_TRIP, MAX_SEGMENT_BYTES, Pacer};
 use super::receive_buffer;
-use crate::postgres::client::tls::Fallback;
-use crate::postgres::client::{Settings, dial};
-use crate::primitives::failure::Failure;
 
 /// The connection counts as dead if a write, such as a status update, blocks for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -192,7 +192,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
-    use crate::postgres::replication::PacingMode;
+    use crate::PacingMode;
 
     #[test]
     fn a_read_timeout_below_one_microsecond_is_not_disabled() {

@@ -6,16 +6,17 @@ mod prerequisites;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pgoutbox_postgres_client::{Settings, SqlSession, connect};
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use tracing::{info, warn};
 
 use self::prerequisites::{Prerequisite, StandbySettings};
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::slot;
-use crate::primitives::advice::Advice;
-use crate::primitives::failure::Failure;
+use crate::quote::literal;
+use crate::slot;
 
 /// Limits the whole check of one host, so that an unresponsive host delays nothing else.
 const HOST_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,6 +85,7 @@ struct ServerRow {
 /// Returns the state of the primary's slot `name` on each other host. With `drop_stale`, it drops a
 /// stale slot that synchronization will replace. That is safe, because the primary's slot has all
 /// undelivered events.
+#[boxed]
 pub async fn check_slot_copies(
     primary: &SqlSession,
     settings: &Settings,
@@ -111,6 +113,7 @@ pub async fn check_slot_copies(
 }
 
 /// Returns the other hosts that are primaries too. This works without a slot.
+#[boxed]
 pub async fn other_primaries(
     primary: &SqlSession,
     settings: &Settings,

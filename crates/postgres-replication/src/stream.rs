@@ -14,6 +14,9 @@ use std::os::fd::BorrowedFd;
 use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::window::{Window, WindowReservation};
 use postgres_protocol::message::backend::{COPY_DATA_TAG, Header};
 use tokio::time::Instant;
 
@@ -25,9 +28,6 @@ use super::protocol::{
     put_status_update, sent_micros,
 };
 use super::socket::Transport;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::window::{Window, WindowReservation};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 /// A chunk with less free space than this is replaced, unless the frame being received still fits.

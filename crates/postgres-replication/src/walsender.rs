@@ -4,15 +4,14 @@
 //! It finds out what the walsender is doing, and whether the server would treat the relay as a
 //! synchronous standby.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use tokio_postgres::Row;
-
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 /// The first `server_version_num` in which the default `wal_level = replica` suffices, because a
 /// logical slot raises the level.
-pub(in crate::postgres) const DYNAMIC_WAL_LEVEL_VERSION: i32 = 190_000;
+pub const DYNAMIC_WAL_LEVEL_VERSION: i32 = 190_000;
 
 /// An SQL condition that holds while a walsender is decoding. The query must alias its row of
 /// `pg_stat_activity` as `activity`.
@@ -147,7 +146,7 @@ pub fn matching_standby_name(setting: &str, application_name: &str) -> Option<St
 
 /// Parses the names in `synchronous_standby_names`: `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY
 /// 2 (a, b)`.
-pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
+pub fn standby_names(setting: &str) -> Vec<String> {
     // A parenthesis opens the list only if no quote precedes it. Otherwise, it is part of a quoted
     // name.
     let names = match setting.split_once('(') {
@@ -159,7 +158,7 @@ pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
 
 /// Splits a comma-separated list of identifiers as PostgreSQL does, which folds an unquoted name to
 /// lower case. Within quotes, a comma is literal and `""` is one quote.
-pub(in crate::postgres) fn parse_identifier_list(text: &str) -> Vec<String> {
+pub fn parse_identifier_list(text: &str) -> Vec<String> {
     let mut names = vec![String::new()];
     let mut quoted = false;
     let mut chars = text.chars().peekable();

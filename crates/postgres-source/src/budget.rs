@@ -8,15 +8,15 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::{Config, PostgresConfig, WalBudget, WalVolume};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::walsender::WalsenderSample;
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::source::RetainedLog;
 use tokio::time::Instant;
-
-use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::walsender::WalsenderSample;
-use crate::postgres::store::RelayView;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::relay::source::RetainedLog;
 
 /// The budget under `WalBudget::Auto`, unless a limit calls for less.
 const DEFAULT_BYTES: u64 = 1 << 30;
@@ -69,7 +69,7 @@ impl SlotBudget {
 
     /// Returns the end of the WAL and the budget, from which the core can tell whether its lag is
     /// excessive. Returns `None` if the budget is disabled.
-    pub(in crate::postgres) fn retained_wal(self, sample: &WalsenderSample) -> Option<RetainedLog> {
+    pub fn retained_wal(self, sample: &WalsenderSample) -> Option<RetainedLog> {
         let budget = self.bytes(sample.slot_limit)?;
         let max_outage = sample
             .max_snapshot_files
@@ -97,6 +97,7 @@ impl StallTimer {
 
 /// Whether no client is reading the slot, and its confirmed position lags behind the WAL by more
 /// than the budget, or has not moved for longer than an outage may last.
+#[boxed]
 pub async fn is_exceeded(
     session: &SqlSession,
     config: &Config<PostgresConfig>,

@@ -83,6 +83,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::StateOwner;
+use pgoutbox_postgres_store::parked::CopyFilter;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::source::{Batch, Health};
+use pgoutbox_routing::Router;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::backlog::{Backlog, BacklogCounter};
@@ -92,20 +105,7 @@ use self::ledger::Ledger;
 use self::poller::Poller;
 pub use self::row_marker::RowMarker;
 pub use self::wakeup::WakeupTrigger;
-use crate::config::PostgresConfig;
-use crate::outbox::Position;
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::wal::EndedSession;
-use crate::postgres::store::StateOwner;
-use crate::postgres::store::parked::CopyFilter;
-use crate::postgres::table::Catalog;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::window::Window;
-use crate::relay::source::{Batch, Health};
-use crate::routing::Router;
+use crate::wal::EndedSession;
 
 /// How many batches may wait in the channel to the relay.
 const BATCH_CHANNEL_CAPACITY: usize = 4;
@@ -271,7 +271,7 @@ fn is_unsendable(failure: &Failure) -> bool {
 
 /// Whether a statement failed because of its table, so that the connection and other tables are
 /// unaffected.
-pub(in crate::postgres) fn is_table_specific(failure: &Failure) -> bool {
+pub fn is_table_specific(failure: &Failure) -> bool {
     // Class 08 is a connection error, and 57P a shutdown or termination.
     let ends_session = |code: &str| code.starts_with("08") || code.starts_with("57P");
     !StateOwner::is_fenced(failure) && failure.error_code().is_some_and(|code| !ends_session(code))

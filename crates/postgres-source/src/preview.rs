@@ -26,15 +26,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::{Config, PostgresConfig, PreviewStart};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::source::{Batch, Health};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::reader::{Output, PreviewReader};
-use crate::config::{Config, PostgresConfig, PreviewStart};
-use crate::primitives::failure::Failure;
-use crate::primitives::window::Window;
-use crate::relay::source::{Batch, Health};
 
 /// How many batches may wait for the relay.
 const CHANNEL_CAPACITY: usize = 4;
@@ -54,6 +55,7 @@ pub struct Preview {
 impl Preview {
     /// Notes which rows exist, and starts to read. Every row that commits after this returns is
     /// new. `start` selects the existing rows that are sent too.
+    #[boxed]
     pub async fn start(
         config: &Config<PostgresConfig>,
         start: &PreviewStart,

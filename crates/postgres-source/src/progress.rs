@@ -62,8 +62,14 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::CANNOT_CONNECT_NOW;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::{OwnTransactions, StateOwner, explain_state_failure};
+use pgoutbox_postgres_table::{Catalog, PgSnapshot};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_primitives::lsn::Lsn;
 use tokio::time::Instant;
-use tracing::{debug, warn};
 
 use self::backfill::PinnedTables;
 pub use self::backfill::{backfill_start, next_session};
@@ -81,12 +87,6 @@ use self::schedule::Schedule;
 pub use self::stream::StreamState;
 pub use self::survey::{Survey, SurveyGoal, SurveyOutcome, SurveyRequest, SurveyStep, Writer};
 pub use self::visibility::SendableCommits;
-use crate::postgres::client::CANNOT_CONNECT_NOW;
-use crate::postgres::state::State;
-use crate::postgres::store::{OwnTransactions, StateOwner, explain_state_failure};
-use crate::postgres::table::{Catalog, PgSnapshot};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
 
 /// How long checks must keep failing before a transient cause, such as a lock or too many
 /// connections, is reported to operators.

@@ -1,7 +1,7 @@
 //! Runs the surveys of pinned tables for the poller and the WAL guard.
 //!
 //! Surveys run in background tasks, so that an open transaction on one table does not delay the
-//! others. [`Survey`](crate::postgres::source::progress::Survey) decides their steps.
+//! others. [`Survey`](crate::progress::Survey) decides their steps.
 
 // Has the queries that measure a table's unprocessed rows.
 mod measure;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{ServerRun, Table};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::postgres::client::Settings;
-use crate::postgres::source::progress::{SurveyGoal, SurveyOutcome, SurveyRequest};
-use crate::postgres::state::State;
-use crate::postgres::table::{ServerRun, Table};
+use crate::progress::{SurveyGoal, SurveyOutcome, SurveyRequest};
 
 /// How long to wait before a failed survey is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -41,37 +41,36 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::{Settings, SqlSession, connect};
+use pgoutbox_postgres_replication::Identity;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::StreamPosition;
+use pgoutbox_postgres_store::parked::EpochClaim;
+use pgoutbox_postgres_store::receipts::CopiedRows;
+use pgoutbox_postgres_store::{StateOwner, lease};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::source::{Batch, Health};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use tracing::warn;
 
 use self::feedback::TimeoutHistory;
 use self::guard::Guard;
 use self::link::Link;
 pub use self::queries::read_snapshot;
 use self::reader::{Channels, Reader};
-use crate::config::PostgresConfig;
-use crate::outbox::Position;
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::replication::Identity;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::budget::SlotBudget;
-use crate::postgres::source::progress::{
-    BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot,
-};
-use crate::postgres::state::StreamPosition;
-use crate::postgres::store::parked::EpochClaim;
-use crate::postgres::store::receipts::CopiedRows;
-use crate::postgres::store::{StateOwner, lease};
-use crate::postgres::table::Catalog;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::sabotage;
-use crate::primitives::window::Window;
-use crate::relay::source::{Batch, Health};
+use crate::budget::SlotBudget;
+use crate::progress::{BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot};
 
 /// How many batches may wait for the relay. The window already bounds their size, and more would
 /// only let the reader run ahead of a busy relay.
@@ -426,6 +425,7 @@ impl Wal {
 
     /// Has the guard store its final progress, and stops the tasks. Returns the last position to
     /// confirm, if there is one.
+    #[boxed]
     pub async fn close(&mut self) -> Option<Position> {
         let (reply_sender, final_position) = oneshot::channel();
         self.close_request.take()?.send(reply_sender).ok()?;
@@ -437,6 +437,7 @@ impl Wal {
     /// Takes the lease. It keeps standby instances waiting after the slot is released, so that this
     /// instance can start the next session. Call this after [`Wal::close`], because every write of
     /// the guard releases the lease. Returns whether the lease was taken.
+    #[boxed]
     pub async fn take_lease(&self) -> bool {
         let Some(claim) = &self.claim else { return false };
         let take = async {

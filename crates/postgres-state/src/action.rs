@@ -4,9 +4,10 @@
 //! The stored source says whether the relay currently reads the slot or the tables, which can
 //! differ from the configured mode.
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_table::{Catalog, Table};
+
 use super::{BackfillExtent, Source, State, TablePlan};
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::table::{Catalog, Table};
 
 /// What a session does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

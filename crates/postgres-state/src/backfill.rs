@@ -5,10 +5,10 @@
 //! its old extent. The new slot lacks the rows that were committed after that extent was measured,
 //! so the table stays pinned, and a second backfill sends them.
 
+use pgoutbox_primitives::sabotage::{self, Fault};
 use serde::{Deserialize, Serialize};
 
 use super::{BackfillCursor, BackfillExtent, Pin, Repair, Source, State};
-use crate::primitives::sabotage::{self, Fault};
 
 /// A backfill whose extent was measured before the relay lost its slot, or got a new one.
 ///

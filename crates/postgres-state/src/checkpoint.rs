@@ -1,12 +1,12 @@
 //! Defines the checkpoint: the small part of a relay's state that every write replaces, stored as
 //! JSON in `pgoutbox.relay`.
 
+use pgoutbox_postgres_table::{OrderTime, PgSnapshot, Progress, TimeType};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{InterruptedBackfill, StreamPosition};
-use crate::postgres::table::{OrderTime, PgSnapshot, Progress, TimeType};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
 
 /// Where the relay reads, and how far it has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

@@ -10,10 +10,9 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
+use pgoutbox_config::{Config, PostgresConfig, SinkConfig};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-
-use crate::config::{Config, PostgresConfig, SinkConfig};
 
 /// The kind of the sink that prints events, and also its name in a trial.
 const STDOUT: &str = "stdout";

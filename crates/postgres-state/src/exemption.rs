@@ -6,11 +6,11 @@
 //! [`ReceiptHorizon`] serves as an upper bound here: it is a transaction ID and a time, and a row
 //! precedes it if its `xmin` or its creation time does.
 
+use pgoutbox_postgres_table::{Progress, Table};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{ReceiptHorizon, State, TableEntry};
-use crate::postgres::table::{Progress, Table};
-use crate::primitives::timestamp::Timestamp;
 
 /// Beyond this number, a table's two oldest exemptions are merged.
 const MAX_EXEMPTIONS_PER_TABLE: usize = 16;

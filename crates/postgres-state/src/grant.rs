@@ -8,11 +8,11 @@
 //! - A table that matches a pattern may stream without it. It waits only while its pin has a
 //!   [`GrantWait`].
 
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::timestamp::Timestamp;
 
 /// How long a table waits for its grant. A privilege that comes from a new role membership is
 /// noticed only when the cached [`Catalog`] expires, so the wait must be longer than that cache
@@ -80,10 +80,10 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::Config;
     use serde_json::json;
 
     use super::*;
-    use crate::config::Config;
 
     #[test]
     fn a_wait_ends_at_its_deadline_and_does_not_start_again() {

@@ -11,12 +11,12 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::{Origin, PostgresConfig, SourceMode};
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::sabotage::{self, Fault};
 use serde::{Deserialize, Serialize};
 
 use super::{Pin, Repair, Source, State, TablePlan};
-use crate::config::{Origin, PostgresConfig, SourceMode};
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::sabotage::{self, Fault};
 
 /// What the new events of a pinned table wait for, if the table has no order column.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

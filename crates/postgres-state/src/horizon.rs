@@ -7,14 +7,14 @@
 //! A table's horizon is *bound* to the table's columns and row filter: it stores them, and is
 //! invalid once they change.
 
+use pgoutbox_outbox::time_micros;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_table::{Catalog, Progress, Table};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{LossCause, ReceiptLoss, State, TableEntry};
-use crate::outbox::time_micros;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::table::{Catalog, Progress, Table};
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
 
 /// The point from which rows need a receipt. A row needs none if its `xmin` precedes `xid`, or if
 /// it was created before `time`. The time is needed because an update or a rewrite gives an old row

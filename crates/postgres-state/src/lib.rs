@@ -71,6 +71,14 @@ mod tests;
 
 use std::sync::Arc;
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_table::Progress;
+use pgoutbox_primitives::advice::CHECK;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
+
 pub use self::action::SessionAction;
 pub use self::backfill::InterruptedBackfill;
 pub use self::checkpoint::{
@@ -89,13 +97,6 @@ pub use self::registry::{
 };
 pub use self::repeat::{ClosedGap, GapStage};
 pub use self::resume::{StreamPosition, StreamStart};
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::table::Progress;
-use crate::primitives::advice::CHECK;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::{Catalog, MAX_STATISTICS_DELAY_SECONDS, Table, TableStatistics};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Source, State};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, MAX_STATISTICS_DELAY_SECONDS, Table, TableStatistics};
-use crate::primitives::timestamp::Timestamp;
 
 /// How long a replaced slot is reported if the state has only its time, `replaced_at`. Earlier
 /// releases store nothing else, and expect no acknowledgement, so their incident can be years old.

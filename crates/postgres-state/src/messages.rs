@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::{ColumnConfig, LogicalConfig, TableConfig};
 use serde::{Deserialize, Serialize};
 
 use super::Registry;
-use crate::config::{ColumnConfig, LogicalConfig, TableConfig};
 
 /// The settings `columns` and `order_by` of one entry in `source.postgres.messages`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -17,17 +17,18 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_replication::publication::Family;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_replication::slot::{self, SlotInfo};
+use pgoutbox_postgres_table::{Catalog, Leftovers, Progress, Table};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
+
 use super::{
     Checkpoint, GrantWait, InheritedProgress, LossCause, Membership, Pin, PossibleLoss,
     PossibleLossCause, ReceiptLoss, Repair, Source, State, TableEntry,
 };
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::replication::publication::Family;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::table::{Catalog, Leftovers, Progress, Table};
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
 
 const REASON_NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
 const REASON_MERGED: &str = "another table of the relay has become part of it";

@@ -10,8 +10,9 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_postgres_table::Table;
+
 use super::{Partitions, Pin, Repair, State, TableEntry};
-use crate::postgres::table::Table;
 
 impl State {
     /// Returns the table's new list of partitions, or `None` if it stays the same. Call this at the

@@ -7,13 +7,14 @@
 //! knows, such as the backoff after a failed read, or the unsettled events of a
 //! [predecessor](super::replacement).
 
+use pgoutbox_config::{Origin, PostgresConfig};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage::{self, Fault};
+
 use super::observe::is_listed;
 use super::{BackfillExtent, BackfillHazard, GapGuard, Pin, Repair, Source, State, TableEntry};
-use crate::config::{Origin, PostgresConfig};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
 
 /// What the relay does with one table. A table is *gated* if the stream stops at its next row, so
 /// that the row cannot overtake a gap.

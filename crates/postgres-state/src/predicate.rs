@@ -18,16 +18,17 @@
 //! A column has *lost its name* if it was renamed or dropped after the [`Table`] was read from the
 //! catalog.
 
+use pgoutbox_postgres_client::{HasSqlState as _, SqlState};
+use pgoutbox_postgres_replication::quote::text_array;
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_postgres_table::{OtherStatus, StatusColumn, Table};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+
 use super::{
     BackfillCursor, BackfillExtent, BackfillPhase, InheritedProgress, RoundCursor, Selection,
     Source, State,
 };
-use crate::postgres::client::{HasSqlState as _, SqlState};
-use crate::postgres::replication::quote::text_array;
-use crate::postgres::table::sql::Condition;
-use crate::postgres::table::{OtherStatus, StatusColumn, Table};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// An SQL expression for a row's `ctid` as a number of 48 bits: the block number, followed by 16
 /// bits for the offset.

@@ -4,6 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pgoutbox_config::{PostgresConfig, Shard};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::{
+    ColumnHistory, Leftovers, Progress, ShardKey, StatusColumn, Table, TimeType,
+};
+use pgoutbox_primitives::sabotage::{self, Fault};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
@@ -12,12 +18,6 @@ use super::{
     ClosedGap, DeletionWatch, Deployment, Exemption, GapGuard, GrantWait, PossibleLoss,
     ReceiptPeriod, TableHorizon,
 };
-use crate::config::{PostgresConfig, Shard};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{
-    ColumnHistory, Leftovers, Progress, ShardKey, StatusColumn, Table, TimeType,
-};
-use crate::primitives::sabotage::{self, Fault};
 
 /// The reason of a pin with [`Pin::is_rename_only`]. Earlier releases recognize such a pin by this
 /// text, so it must not change.
@@ -302,7 +302,7 @@ impl Registry {
     }
 
     pub fn add_patterns(&mut self, source: &PostgresConfig) {
-        let expressions = source.patterns.iter().map(crate::config::TablePattern::expressions);
+        let expressions = source.patterns.iter().map(pgoutbox_config::TablePattern::expressions);
         self.patterns
             .extend(expressions.map(|(schema, table)| (schema.to_owned(), table.to_owned())));
     }

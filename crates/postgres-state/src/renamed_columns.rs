@@ -10,10 +10,10 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres_table::{Progress, Table, mentions};
 use postgres_protocol::escape::escape_identifier;
 
 use super::{Selection, TableEntry};
-use crate::postgres::table::{Progress, Table, mentions};
 
 /// A number that no column has. It stands for a column that is gone or cannot be identified.
 const UNKNOWN_COLUMN: i16 = 0;

@@ -23,11 +23,11 @@
 //! rows that both cover. A pin's field `inherited` has separate progress for the partitions or
 //! children that were once outbox tables of their own.
 
+use pgoutbox_postgres_table::{PgSnapshot, Progress, Table};
+use pgoutbox_primitives::sabotage::{self, Fault};
 use serde::{Deserialize, Serialize};
 
 use super::{Pin, Selection, Source, State};
-use crate::postgres::table::{PgSnapshot, Progress, Table};
-use crate::primitives::sabotage::{self, Fault};
 
 const REPEAT_REASON: &str = "the slot sent only some of its rows again after its backfill";
 

@@ -4,10 +4,10 @@
 //! A migration that replaces a column can drop values that unread rows still need. The relay has
 //! *caught up* with a migration once it has read all rows that were committed before it.
 
-use tracing::warn;
+use pgoutbox_postgres_table::{Catalog, Progress, Table};
+use pgoutbox_primitives::log::warn;
 
 use super::{Repair, State, TableEntry};
-use crate::postgres::table::{Catalog, Progress, Table};
 
 impl State {
     /// Returns a transaction ID that is older than the commits of all unread rows of `table`, or 0

@@ -17,10 +17,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::{Catalog, Table};
+
 use super::{Repair, Source, State};
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, Table};
 
 impl State {
     /// Returns the OID of the table that the pinned table `oid` has replaced.

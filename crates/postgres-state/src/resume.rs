@@ -15,13 +15,13 @@
 //! A stored position stays valid across a failover. It precedes its own write in the WAL, so a
 //! promoted standby that has that write also has the same events before the position.
 
+use pgoutbox_postgres_replication::Identity;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use serde::{Deserialize, Serialize};
 
 use super::Checkpoint;
-use crate::postgres::replication::Identity;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 /// A position before which a stream has settled all events, with the server in whose WAL it lies.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

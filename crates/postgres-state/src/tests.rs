@@ -9,11 +9,11 @@
 //! of a streaming relay (`Source::Slot`), with no pins and nothing read. `Source::Tables` means
 //! that it polls. One transaction commits in each step, and every read reaches up to the present.
 
+use pgoutbox_postgres_table::PgSnapshot;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::postgres::table::PgSnapshot;
 
 const TABLE_COUNT: u32 = 3;
 

@@ -11,4 +11,4 @@ pub(super) mod unsent;
 pub(super) mod skipped;
 pub(super) mod committed;
 pub(super) mod pending;
-pub(super) mod gaps;
+pub(crate) mod gaps;

@@ -11,7 +11,15 @@
 //! Likewise, a fleet's member must not use the state of another file in its directory. Only the
 //! database can tell that two addresses lead to it, so the deployment records the relay's name.
 
-use tracing::warn;
+use pgoutbox_config::{Config, FleetMember, PostgresConfig};
+use pgoutbox_postgres_client::{HasSqlState as _, SqlSession, SqlState};
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::{Deployment, DeploymentKind, State};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::shell;
 
 use super::backlog::skipped::{SkipNotice, SkippedRows};
 use super::lease;
@@ -20,17 +28,11 @@ use super::receipts::schema::ReceiptAccess;
 use super::relay_row::stored::StoredState;
 use super::relay_row::view::RelayView;
 use super::relay_row::write::StateTransaction;
-use crate::config::{Config, FleetMember, PostgresConfig};
-use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::replication::slot;
-use crate::postgres::state::{Deployment, DeploymentKind, State};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::shell;
 
 impl StoredState {
     /// Returns the recorded deployment. If an earlier release wrote the state, there is none, and
     /// it is inferred from the sink names in the newest receipts.
+    #[boxed]
     pub async fn deployment(&self, session: &SqlSession) -> Result<Deployment, Failure> {
         if let Some(recorded) = self.recorded_deployment() {
             return Ok(recorded.clone());
@@ -76,6 +78,7 @@ impl StoredState {
 }
 
 /// Fails if this process is a printing trial, and the stored relay belongs to any other deployment.
+#[boxed]
 pub async fn check_trial_may_use_state(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -106,6 +109,7 @@ enum SlotUse {
 }
 
 /// Fails if this process is a fleet's member whose slot belongs to another file of its directory.
+#[boxed]
 pub async fn check_member_may_use_slot(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -114,6 +118,7 @@ pub async fn check_member_may_use_slot(
 }
 
 /// Like [`check_member_may_use_slot`], but the fix says how to remove the member.
+#[boxed]
 pub async fn check_member_may_drop_slot(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -176,6 +181,7 @@ fn check_member_may_use_state(
 
 /// Records in `state` that this process takes the relay over, and logs a change of the sinks.
 /// Fails if the relay belongs to another file of this process's directory.
+#[boxed]
 pub async fn record_takeover(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -203,6 +209,7 @@ pub async fn record_takeover(
 }
 
 /// Whether this process delivers to a broker, and the stored relay has only printed so far.
+#[boxed]
 pub async fn replaces_printing_trial(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -233,6 +240,7 @@ pub enum TrialPosition {
 ///
 /// This raises the relay's epoch, which stops a trial that is still running. Otherwise this relay
 /// would wait as its standby, while the trial consumed the events.
+#[boxed]
 pub async fn claim_from_printing_trial(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -288,6 +296,7 @@ pub enum NamedRelay {
 }
 
 impl NamedRelay {
+    #[boxed]
     pub async fn find(session: &SqlSession, name: &str) -> Result<Self, Failure> {
         let relays = match StoredState::all(session).await {
             Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {

@@ -29,13 +29,12 @@ use std::fmt::Write as _;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_table::CLEANED_ROWS_SUFFIX;
+use pgoutbox_primitives::failure::Failure;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::table::CLEANED_ROWS_SUFFIX;
-use crate::primitives::failure::Failure;
 
 /// An SQL expression for the server's time, in microseconds since 1970.
 pub(super) const NOW_MICROS_SQL: &str = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint";

@@ -10,12 +10,13 @@
 //! format 1 itself, and refuses a format that is newer than its own. The version belongs to the
 //! relay's row: relays that share a database are upgraded independently.
 
+use pgoutbox_postgres_client::{HasSqlState as _, SqlSession, SqlState};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
-use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::store::schema::{RELAY_COLUMNS, TableState, table_state};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
+use crate::schema::{RELAY_COLUMNS, TableState, table_state};
 
 /// The newest format that this binary can read.
 pub(super) const NEWEST_FORMAT: u32 = 2;
@@ -42,6 +43,7 @@ WHERE slot IN ($1, $1 || '/state')";
 
 /// Fails if the state of the relay `slot` is newer than this binary supports. A missing or
 /// unreadable table passes.
+#[boxed]
 pub async fn refuse_newer(session: &SqlSession, slot: &str) -> Result<(), Failure> {
     #[derive(Deserialize)]
     struct Row {
@@ -61,6 +63,7 @@ pub async fn refuse_newer(session: &SqlSession, slot: &str) -> Result<(), Failur
 }
 
 /// Like [`refuse_newer`], but also fails if `pgoutbox.relay` [needs a migration](needs_migration).
+#[boxed]
 pub async fn require_current(session: &SqlSession, slot: &str) -> Result<(), Failure> {
     refuse_newer(session, slot).await?;
     if !needs_migration(session).await? {
@@ -71,12 +74,14 @@ pub async fn require_current(session: &SqlSession, slot: &str) -> Result<(), Fai
 }
 
 /// Whether `pgoutbox.relay` exists, but lacks columns that `init` must add.
+#[boxed]
 pub async fn needs_migration(session: &SqlSession) -> Result<bool, Failure> {
     let state = table_state(session, "relay", RELAY_COLUMNS).await?;
     Ok(matches!(state, TableState::LacksColumns(_)))
 }
 
 /// Whether `pgoutbox.relay` has both columns that [`ADD_VERSION_SQL`] adds.
+#[boxed]
 pub async fn has_version_column(session: &SqlSession) -> Result<bool, Failure> {
     Ok(table_state(session, "relay", &["format", "probe_epoch"]).await? == TableState::Ready)
 }

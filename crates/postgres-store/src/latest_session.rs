@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
-use crate::postgres::client::SqlSession;
-use crate::postgres::store::parked::EpochClaim;
-use crate::primitives::failure::Failure;
+use crate::parked::EpochClaim;
 
 /// The latest session that this process has run with its current configuration. Clones share their
 /// state.

@@ -11,17 +11,17 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, Settings, SqlSession, connect};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, warn};
 
 use super::parked::EpochClaim;
 use super::process::{IDENTITY_SEPARATOR, ThisProcess};
-use crate::postgres::client::{Limits, Settings, SqlSession, connect};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
 
 /// How long the lease is valid after a renewal, and so how long a standby instance waits for a
 /// crashed holder.

@@ -13,8 +13,8 @@
 //! - State is *trusted* if it was written in this database, and not restored from a dump. It is
 //!   *current* unless the relay's latest progress is in *format 1*, which has only the relay row.
 //!   The first releases wrote that format, and the script of `init --print` still does.
-//! - Reads sort a table's rows by its order column. [`table`](super::table) defines that column and
-//!   the `xid` column.
+//! - Reads sort a table's rows by its order column. [`table`](pgoutbox_postgres_table) defines that
+//!   column and the `xid` column.
 //! - A write's *barrier* is the WAL position that must be durable before the relay may confirm the
 //!   events that depend on the write.
 //! - The *members* of a set are its shards that have stored state. To change their number,
@@ -33,7 +33,7 @@
 //! | `lease` | The time-limited right to poll |
 //! | `latest_session` | Whether this process ran the latest session, and may therefore delete in the background |
 //! | `extra_row` | The further rows of `pgoutbox.relay`, such as the one for pauses |
-//! | `relay_row` | A relay's two rows, which hold its [`State`](super::state::State) |
+//! | `relay_row` | A relay's two rows, which hold its [`State`](pgoutbox_postgres_state::State) |
 //! | `receipts` | Receipts |
 //! | `resend_job` | A resend's request and progress |
 //! | `session` | The writes of a running session |
@@ -59,7 +59,7 @@ pub mod shards;
 pub mod sample;
 
 pub use backlog::committed::CommittedRows;
-pub use backlog::gaps::TableGap;
+pub use backlog::gaps::{TableGap, describe_gap, list_gaps, may_have_gaps, superseded_table_fix};
 pub use backlog::pending::PendingEvents;
 pub use backlog::skipped::{SkipNotice, SkippedRows};
 pub use backlog::unsent::{

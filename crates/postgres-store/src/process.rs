@@ -2,10 +2,9 @@
 //! exited on this machine. A restarted relay can then take the lease at once, instead of waiting
 //! for it to expire.
 
+use pgoutbox_primitives::host;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
-
-use crate::primitives::host;
 
 /// Separates the human-readable part of [`ThisProcess::name`] from the part that identifies the
 /// process uniquely.

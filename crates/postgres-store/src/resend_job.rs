@@ -12,6 +12,15 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_report::resend::{ResendCursor, ResendProgress};
+use pgoutbox_routing::ResendRedirect;
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
@@ -21,14 +30,6 @@ use super::extra_row::incomplete::{
 };
 use super::parked::{EPOCH_LOST, EpochClaim};
 use super::relay_row::write::StateTransaction;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::report::resend::{ResendCursor, ResendProgress};
-use crate::routing::ResendRedirect;
 
 const ERROR_CONTEXT: &str = "writing to `pgoutbox.relay`";
 
@@ -248,6 +249,7 @@ fn to_json(value: &impl Serialize) -> Result<String, Failure> {
 
 /// Submits each job to the relay with the given slot, in one transaction, and returns `None`. If
 /// one of the relays still has an open job, it submits nothing and returns that relay's slot.
+#[boxed]
 pub async fn submit_all<'a>(
     session: &SqlSession,
     jobs: &'a [(String, ResendJob)],
@@ -305,6 +307,7 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
 ///
 /// The call fails if another session has taken the relay over from `claim`. After a failure, drop
 /// the SQL session to roll back.
+#[boxed]
 pub async fn save_fenced(
     session: &SqlSession,
     claim: &EpochClaim,

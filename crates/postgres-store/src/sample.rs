@@ -1,6 +1,13 @@
 //! Reads everything that the monitor needs from `pgoutbox.relay` in one statement, because it does
 //! so at every interval for as long as the process lives.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{HasSqlState as _, Recurring, SqlSession, SqlState};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::instances::StoredToken;
+use pgoutbox_relay::pause::Pauses;
 use tokio_postgres::Row;
 
 use super::extra_row::incomplete::{self, IncompleteEntry};
@@ -10,12 +17,6 @@ use super::relay_row::stored::StoredState;
 use super::resend_job::{self, ResendJob};
 use super::schema::{TableState, table_state};
 use super::shards::members::Members;
-use crate::config::PostgresConfig;
-use crate::postgres::client::{HasSqlState as _, Recurring, SqlSession, SqlState};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
-use crate::relay::instances::StoredToken;
-use crate::relay::pause::Pauses;
 
 const READING: &str = "reading `pgoutbox.relay`";
 
@@ -39,6 +40,7 @@ pub struct StoreSampler {
 
 impl StoreSampler {
     /// Returns `None` for a relay without stored state, and while `pgoutbox.relay` does not exist.
+    #[boxed]
     pub async fn sample(
         &mut self,
         session: &SqlSession,

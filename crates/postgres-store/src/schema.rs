@@ -3,8 +3,9 @@
 
 pub(super) mod access;
 
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 
 /// The columns of `pgoutbox.relay` that format 0 lacks.
 pub(super) const RELAY_COLUMNS: &[&str] = &[
@@ -45,6 +46,7 @@ pub enum TableState {
 }
 
 /// Returns the name and state of each of the [`TABLES`].
+#[boxed]
 pub async fn table_states(
     session: &SqlSession,
 ) -> Result<[(&'static str, TableState); TABLES.len()], Failure> {

@@ -13,22 +13,25 @@ pub mod members;
 mod transition;
 mod handover;
 
+use pgoutbox_config::{PostgresConfig, Shard};
+use pgoutbox_postgres_client::{HasSqlState as _, SqlSession, SqlState};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{Catalog, ShardKey, Table};
+use pgoutbox_primitives::advice::{INIT, RESHARD};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 pub use self::handover::Handover;
 use self::members::Members;
 pub use self::transition::{
     cancel, drop_pending_slot, drop_replaced_slots, forget_replaced, is_prepared, restart_pending,
 };
-use crate::config::{PostgresConfig, Shard};
-use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::state::State;
-use crate::postgres::store::relay_row::missing;
-use crate::postgres::store::relay_row::stored::StoredState;
-use crate::postgres::table::{Catalog, ShardKey, Table};
-use crate::primitives::advice::{INIT, RESHARD};
-use crate::primitives::failure::Failure;
+use crate::relay_row::missing;
+use crate::relay_row::stored::StoredState;
 
 /// Fails if the configuration would divide the rows differently than the stored set, or cannot
 /// divide them. Returns the stored members of the set.
+#[boxed]
 pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Members, Failure> {
     let members = verify_count(session, source).await?;
     if source.sharding.has_multiple_shards() {
@@ -71,6 +74,7 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
 }
 
 /// Like [`verify`], for a relay that is about to run: a shard must also have its state.
+#[boxed]
 pub async fn verify_member(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -86,6 +90,7 @@ pub async fn verify_member(
 
 /// Fails unless the configured number of shards is the stored or the pending one. Returns the
 /// stored members of the set.
+#[boxed]
 pub async fn verify_count(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -151,6 +156,7 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
 
 /// Returns the failure for a shard whose state does not exist. Unlike an ordinary relay, a shard
 /// never creates its state from an existing slot.
+#[boxed]
 pub async fn missing_state_failure(session: &SqlSession, source: &PostgresConfig) -> Failure {
     let Shard { index, count: of } = source.sharding.own_shard;
     let set = source.sharding.set_name.as_deref().unwrap_or_default();

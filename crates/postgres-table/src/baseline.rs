@@ -9,13 +9,14 @@
 //! time among these rows. A row must be within both bounds to count as processed. The order value
 //! alone is no proof, because a restarted sequence gives low values to new rows.
 
+use pgoutbox_outbox::types;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::{Progress, Table, precedes_rewrite};
-use crate::outbox::types;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
 
 /// The bounds of a table's processed rows whose `xid` is NULL or foreign. It is part of the stored
 /// state.
@@ -81,6 +82,7 @@ impl Baseline {
     ///
     /// `xmax` is the server's next transaction ID. Every writing transaction that was open when the
     /// progress horizon was taken must have ended.
+    #[boxed]
     pub async fn measure(
         session: &SqlSession,
         table: &Table,

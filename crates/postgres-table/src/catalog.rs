@@ -11,18 +11,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{ColumnConfig, PostgresConfig, SourceMode, TableConfig};
+use pgoutbox_outbox::{Column, ColumnBindings, Role, Shape};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::publication::{self, Family};
+use pgoutbox_postgres_replication::quote::{TableName, literal, text_array};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::column::TableColumn;
 use super::history::{ColumnHistory, ColumnResolver, CurrentColumns, StoredHistories};
 use super::{ShardKey, Table, TableStatistics, UnorderedSequence, hold_failure};
-use crate::config::{ColumnConfig, PostgresConfig, SourceMode, TableConfig};
-use crate::outbox::{Column, ColumnBindings, Role, Shape};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::publication::{self, Family};
-use crate::postgres::replication::quote::{TableName, literal, text_array};
-use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "reading the catalog";
 /// The query that returns one [`TableDescription`] per table. [`describe_sql`] fills its
@@ -103,6 +105,7 @@ struct TableDescription {
 
 impl Catalog {
     /// Describes the configured tables, and those with the `known` OIDs.
+    #[boxed]
     pub async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -189,6 +192,7 @@ impl Catalog {
     /// Describes one configured table again. If it was renamed, it keeps its configured name here,
     /// under which its remaining rows are delivered. If it was dropped, its last description
     /// remains.
+    #[boxed]
     pub async fn refresh_table(
         &mut self,
         session: &SqlSession,
@@ -282,6 +286,7 @@ impl Catalog {
     }
 
     /// Describes one table, if it exists.
+    #[boxed]
     pub async fn read_table(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -295,6 +300,7 @@ impl Catalog {
     /// Returns `shape` with the column declarations (type modifier, `NOT NULL`, default and enum
     /// labels) that its table has now. If the table was dropped, they come from a configured
     /// table with the same columns, such as another tenant's.
+    #[boxed]
     pub async fn add_declarations(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -309,7 +315,7 @@ impl Catalog {
             let mut tables =
                 Self::read(session, source, /* known */ Vec::new()).await?.tables.into_values();
             current = tables.find(|table| table.shape.columns == shape.columns);
-            tracing::warn!(
+            log::warn!(
                 table = %TableName::from(&name),
                 substitute = current.as_ref().map(|table| table.name.to_string()),
                 "the table no longer exists, so converters may encode its remaining events differently"
@@ -322,6 +328,7 @@ impl Catalog {
 
     /// Returns whether the catalog must be read again, because it is too old or its signature has
     /// changed.
+    #[boxed]
     pub async fn is_stale(
         &self,
         session: &SqlSession,
@@ -343,6 +350,7 @@ impl Catalog {
 
     /// Reads the predicate that selects this shard's rows in each table. An unsharded relay has
     /// none.
+    #[boxed]
     pub async fn shard_filters(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -413,7 +421,7 @@ impl Catalog {
                 Ok(()) => readable.push(table),
                 Err(failure) if table.is_named => return Err(failure),
                 Err(failure) => {
-                    tracing::warn!(table = %table.name, %failure, "cannot read a table that matches a pattern");
+                    log::warn!(table = %table.name, %failure, "cannot read a table that matches a pattern");
                 }
             }
         }

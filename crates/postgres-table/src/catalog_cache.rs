@@ -3,11 +3,12 @@
 //! stale](Catalog::is_stale), as after the command's own DDL.
 
 use parking_lot::Mutex;
+use pgoutbox_config::{PostgresConfig, Shard};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 
 use super::Catalog;
-use crate::config::{PostgresConfig, Shard};
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
 
 /// The last catalog that was read, with the shard for which it was read. One cache serves one
 /// database role and one configuration.
@@ -20,6 +21,7 @@ pub struct CatalogCache(Mutex<Option<(Shard, Catalog)>>);
 impl CatalogCache {
     /// Returns what [`Catalog::read`] would, from the cache if possible. `known` has the OIDs of
     /// tables to describe in addition to the configured ones.
+    #[boxed]
     pub async fn read(
         &self,
         session: &SqlSession,

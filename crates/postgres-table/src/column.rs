@@ -1,11 +1,10 @@
 //! Describes one column of an outbox table, as PostgreSQL's catalog has it.
 
+use pgoutbox_outbox::{Declaration, types};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
-
-use crate::outbox::{Declaration, types};
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
 
 // These are values of `pg_type.typcategory`.
 const BOOLEAN_CATEGORY: char = 'B';

@@ -5,13 +5,13 @@
 //! columns' names and types, to notice a migration after which existing rows no longer match their
 //! receipts. A rename changes no value, so a signature with a former name stays valid.
 
+use pgoutbox_outbox::types;
+use pgoutbox_primitives::timestamp::Timestamp;
 use postgres_protocol::escape::escape_identifier;
 
 use super::Table;
 use super::column::TableColumn;
 use super::local_time::MAX_UTC_OFFSET;
-use crate::outbox::types;
-use crate::primitives::timestamp::Timestamp;
 
 const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 /// The fractional digits of a timestamp column that declares no precision.

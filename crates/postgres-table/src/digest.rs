@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Shape, Value};
+
 use super::page::MAX_KEPT_VALUE_BYTES;
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Value};
 
 /// A multiset of digests, which maps each to its number of occurrences. Digests are never
 /// persisted.

@@ -32,14 +32,14 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_config::FormerColumns;
+use pgoutbox_outbox::{Column, Role};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::binding::ColumnResolver;
 pub use self::binding::EventColumn;
 pub(super) use self::stored::StoredHistories;
 use self::used::UsedName;
-use crate::config::FormerColumns;
-use crate::outbox::{Column, Role};
 
 /// What the relay has observed of one table's columns. It is stored as JSON, so the field names
 /// must not change.

@@ -1,11 +1,12 @@
 //! Defines the indexes that polling and backfills need, and checks whether a table has them.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::{StatusColumn, Table};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication;
-use crate::primitives::failure::Failure;
 
 /// Returns a row if one of the tables `$1` has neither a valid partial index with column `$2` in
 /// its predicate, nor a valid full index that starts with `$2`. A foreign table can have no index.
@@ -55,6 +56,7 @@ impl Index {
 impl Table {
     /// Returns whether an index starts with `column`, or has it in its predicate. Returns true for
     /// a dropped table, which needs no index. A hypertable needs one on every chunk too.
+    #[boxed]
     pub async fn has_index(&self, session: &SqlSession, column: &str) -> Result<bool, Failure> {
         let doing = "checking for an index";
         let has_children = !self.is_partitioned && self.member_oids.len() > 1;

@@ -10,13 +10,14 @@
 //! like a delivered row that has yet to be marked. The record in the stored state distinguishes the
 //! two, so that a reset row is neither marked nor deleted.
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{literal, text_array};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use super::{OtherStatus, Progress, StatusColumn, Table};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{literal, text_array};
-use crate::primitives::failure::Failure;
 
 #[derive(Deserialize)]
 struct LeftoversRow {
@@ -64,6 +65,7 @@ impl Leftovers {
     /// upper bound is on a column that was dropped. Their leftovers can no longer be identified,
     /// and some may have been reset. If there is such a record, the result therefore includes all
     /// `unsent` rows, and takes the oldest `horizon` of the obsolete records.
+    #[boxed]
     pub async fn read(
         session: &SqlSession,
         table: &Table,

@@ -62,6 +62,11 @@ pub mod scan;
 
 use std::sync::Arc;
 
+use pgoutbox_config::TableConfig;
+use pgoutbox_outbox::{ColumnHold, MISSING_COLUMN_CODE, Shape, types};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 pub use self::baseline::Baseline;
@@ -91,11 +96,6 @@ pub use self::statistics::{
     CLEANED_ROWS_SUFFIX, MAX_STATISTICS_DELAY_SECONDS, RowCounters, TableStatistics,
 };
 pub use self::status_column::StatusColumn;
-use crate::config::TableConfig;
-use crate::outbox::{ColumnHold, MISSING_COLUMN_CODE, Shape, types};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// An outbox table, as the catalog and the configuration describe it.
 #[derive(Clone, Debug)]

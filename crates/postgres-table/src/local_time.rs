@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::types;
+use pgoutbox_postgres_replication::quote::literal;
+
 use super::Table;
-use crate::outbox::types;
-use crate::postgres::replication::quote::literal;
 
 /// The largest difference between a local time and UTC.
 pub const MAX_UTC_OFFSET: Duration = Duration::from_secs(14 * 3600);

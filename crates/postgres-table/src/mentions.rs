@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres_replication::quote::literal;
+
 use super::Table;
-use crate::postgres::replication::quote::literal;
 
 impl Table {
     pub fn column_number(&self, name: &str) -> Option<i16> {

@@ -1,13 +1,13 @@
 //! Finds the column by which rows are sorted if no serial column gives the order of their inserts,
 //! and builds the SQL that sorts by it.
 
+use pgoutbox_outbox::types;
+use pgoutbox_postgres_replication::quote::literal;
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use super::Table;
 use super::column::TableColumn;
-use crate::outbox::types;
-use crate::postgres::replication::quote::literal;
 
 /// The usual names of a creation time without their suffixes, in lowercase and without underscores.
 /// If a table has several, the first is used: the time of an insert is closer to the order of the

@@ -2,12 +2,12 @@
 //!
 //! Queries use them to group rows by key on the server, without reading the rows.
 
+use pgoutbox_outbox::{Role, RoleSource, Shape, types};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_routing::{KeyColumns, KeyExtractor, KeyPart};
 use postgres_protocol::escape::escape_identifier;
 
 use super::Table;
-use crate::outbox::{Role, RoleSource, Shape, types};
-use crate::postgres::replication::quote::literal;
-use crate::routing::{KeyColumns, KeyExtractor, KeyPart};
 
 impl Table {
     /// Returns the rule that derives the ordering key from a row of this table.

@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres_client::{CANCELED, LOCK_NOT_AVAILABLE, Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::rows::RESTORE_SEARCH_PATH_SQL;
+use pgoutbox_primitives::advice::RESEND;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
 use super::{StatusColumn, Table};
-use crate::config::SourceMode;
-use crate::postgres::client::{CANCELED, LOCK_NOT_AVAILABLE, Limits, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::rows::RESTORE_SEARCH_PATH_SQL;
-use crate::primitives::advice::RESEND;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 
 /// One of the most frequent other statuses, with totals over all of them.
 #[derive(Deserialize)]
@@ -74,6 +75,7 @@ impl OtherStatus {
 
     /// Describes the rows for a message, such as `20 rows whose status is 'RETRY' or NULL`. Returns
     /// `None` if there are none, or if the scan times out.
+    #[boxed]
     pub async fn describe(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let Self { table, column, .. } = self;
         // The query returns the most frequent values. Its window functions also count those beyond

@@ -19,15 +19,15 @@
 
 use std::sync::Arc;
 
+use pgoutbox_outbox::{MISSING_COLUMN_CODE, OutboxEvent, Tuple, Value};
+use pgoutbox_postgres_client::{Limits, RESULT_TYPE_CHANGED, Recurring, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::column::{TableColumn, ValueLength};
 use super::{ServerRun, Table};
-use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Tuple, Value};
-use crate::postgres::client::{Limits, RESULT_TYPE_CHANGED, Recurring, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
 
 /// An oversized event keeps each value of at most this size. Only the length of a larger value is
 /// read.

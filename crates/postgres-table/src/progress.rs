@@ -10,13 +10,13 @@
 //!
 //! docs/internals/design.md has examples.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use super::{Baseline, PgSnapshot, Table};
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
 
 /// The rows of a table that a completed read has covered. The default covers none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

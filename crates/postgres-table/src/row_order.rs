@@ -8,12 +8,12 @@
 //! backfills hold nothing else, because an update, even one that is rolled back, changes the system
 //! columns that break ties.
 
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Value, time_micros};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
 use postgres_protocol::escape::escape_identifier;
 
 use super::column::NUMERIC_CATEGORY;
 use super::{OrderTime, Table, TimeType};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Value, time_micros};
-use crate::postgres::replication::quote::{TableName, literal};
 
 /// The longest table name that goes into the name of its new sequence. PostgreSQL cuts a name after
 /// 63 bytes, so the sequence of any other table is named after its OID.

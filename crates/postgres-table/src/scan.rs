@@ -13,14 +13,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
 
 pub use self::files::{FileVersion, REWRITTEN, TableFile};
 use super::sql::{Condition, Expression};
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
+use crate::Table;
 
 const MIN_RANGE_BLOCKS: u64 = 8;
 const INITIAL_RANGE_BLOCKS: u64 = 64;
@@ -210,6 +211,7 @@ impl BlockScan {
 
     /// Moves to the next range. At the end of a segment, it fails with the code [`REWRITTEN`] if
     /// one of the files was rewritten meanwhile, because the scan may then have missed rows.
+    #[boxed]
     pub async fn advance(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let Some(ScanSegment { files, .. }) = self.segments.front() else { return Ok(()) };
         let took = self.step_began.take().map_or_default(|it| it.elapsed());

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::MISSING_COLUMN_CODE;
+use pgoutbox_primitives::failure::Failure;
+
 use super::{Catalog, Table};
-use crate::config::PostgresConfig;
-use crate::outbox::MISSING_COLUMN_CODE;
-use crate::primitives::failure::Failure;
 
 impl Catalog {
     /// Like [`Self::readable_tables`], but omits the tables that have a column hold and are not

@@ -5,10 +5,11 @@
 //! stored there. The statements that read rows or write the state therefore include the condition
 //! of a [`ServerRun`].
 
-use crate::postgres::client::{SqlSession, is_persistent};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
+use pgoutbox_postgres_client::{SqlSession, is_persistent};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage::{self, Fault};
 
 /// The code of the failure that reports a restart or failover, after which only the stored state
 /// can be trusted.
@@ -33,6 +34,7 @@ impl ServerRun {
     /// Also call it before reading the stored state. Behind a pooler, the server can change between
     /// two statements, so the opposite order could pair the old server's state with the new
     /// server's run.
+    #[boxed]
     pub async fn read(session: &SqlSession) -> Result<Self, Failure> {
         match Self::identify_by(
             session,

@@ -3,15 +3,15 @@
 //! The predicate serves as the row filter of the shard's publication, and in its queries. The shard
 //! column must be part of the ordering key, so that all events of a key belong to one shard.
 
+use pgoutbox_config::{Shard, Sharding, TableConfig};
+use pgoutbox_outbox::{Role, RoleSource, Shape, types};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use super::Table;
 use super::column::TableColumn;
-use crate::config::{Shard, Sharding, TableConfig};
-use crate::outbox::{Role, RoleSource, Shape, types};
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
 
 /// The column and the hash function that assign a table's rows to shards.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -110,8 +110,9 @@ impl ShardKey {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_postgres_replication::publication::is_same_filter;
+
     use super::*;
-    use crate::postgres::replication::publication::is_same_filter;
 
     #[test]
     fn the_predicate_is_recognized_as_the_server_prints_it() {

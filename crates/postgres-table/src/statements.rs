@@ -1,8 +1,7 @@
 //! Builds the `GRANT` that a relay needs to mark rows.
 
+use pgoutbox_postgres_replication::quote::TableName;
 use postgres_protocol::escape::escape_identifier;
-
-use crate::postgres::replication::quote::TableName;
 
 /// Returns the statement that lets the database role `role` update the status column `column`.
 pub fn mark_grant_sql(table: &TableName, column: &str, role: &str) -> String {

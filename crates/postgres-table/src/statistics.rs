@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::Deserialize;
 
 use super::Table;
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 
 /// How late a transaction's rows can appear in the counters. An idle session reports them within
 /// 10 s, and the rest is a margin for a busy server.
@@ -70,6 +71,7 @@ pub struct RowCounters {
 
 impl TableStatistics {
     /// Reads the counters of `tables`. The role must be able to read `pgoutbox.relay`.
+    #[boxed]
     pub async fn read(session: &SqlSession, tables: &[&Table]) -> Result<Self, Failure> {
         let members = tables.iter().flat_map(|table| &table.member_oids);
         let oids: Vec<i64> = members.copied().map(i64::from).collect();

@@ -5,14 +5,14 @@
 //! those identities once their events are settled. An identity must never match a row that was not
 //! read, because its event would be lost.
 
+use pgoutbox_config::MarkConfig;
+use pgoutbox_outbox::{RoleSource, types};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use super::{Table, digest_columns};
-use crate::config::MarkConfig;
-use crate::outbox::{RoleSource, types};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
 
 /// The name of the column that serves as the status column if none is configured.
 const PROCESSED_AT: &str = "processed_at";

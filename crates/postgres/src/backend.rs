@@ -42,7 +42,37 @@ mod take;
 mod streaming;
 mod polling;
 
-use tracing::warn;
+use pgoutbox_config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::{
+    self as client, Connector, HasSqlState as _, Settings, SqlSession, SqlState, functions,
+};
+use pgoutbox_postgres_jobs::resend::{self, ResendSignal};
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_source::budget;
+use pgoutbox_postgres_source::budget::StallTimer;
+use pgoutbox_postgres_source::preview::Preview;
+use pgoutbox_postgres_state::SessionAction;
+use pgoutbox_postgres_store as store;
+use pgoutbox_postgres_store::deployment::TrialPosition;
+use pgoutbox_postgres_store::extra_row::instances::InstanceFollower;
+use pgoutbox_postgres_store::extra_row::pause::PauseFollower;
+use pgoutbox_postgres_store::session::worker;
+use pgoutbox_postgres_store::{
+    RelayView, StateOwner, StateTransaction, StoredState, UnprocessedRows, deployment,
+};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::backend::{
+    Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
+};
+use pgoutbox_relay::instances::InstanceChannel;
+use pgoutbox_relay::pause::PauseChannel;
+use pgoutbox_relay::resend::Resender;
+use pgoutbox_relay::status::journal::{Journal, Tone};
+use pgoutbox_relay::store::{SessionStart, Store, StoreContent};
+use pgoutbox_report::finding::Finding;
 
 pub use self::comparison::UncomparedTables;
 use self::lost::FailedSession;
@@ -50,39 +80,7 @@ use self::receipts::SessionReceipts;
 pub use self::source::PostgresSource;
 use self::standby::{Standby, Yielding};
 use self::take::Overlap;
-use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
-use crate::outbox::Position;
-use crate::postgres::client::{
-    self, Connector, HasSqlState as _, Settings, SqlSession, SqlState, functions,
-};
-use crate::postgres::jobs::resend::{self, ResendSignal};
-use crate::postgres::preflight::{
-    Decision, Preflight, PreflightPurpose, check_reload, preflight, recovery,
-};
-use crate::postgres::replication::publication;
-use crate::postgres::source::budget;
-use crate::postgres::source::budget::StallTimer;
-use crate::postgres::source::preview::Preview;
-use crate::postgres::state::SessionAction;
-use crate::postgres::store;
-use crate::postgres::store::deployment::TrialPosition;
-use crate::postgres::store::extra_row::instances::InstanceFollower;
-use crate::postgres::store::extra_row::pause::PauseFollower;
-use crate::postgres::store::session::worker;
-use crate::postgres::store::{
-    RelayView, StateOwner, StateTransaction, StoredState, UnprocessedRows, deployment,
-};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::relay::backend::{
-    Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
-};
-use crate::relay::instances::InstanceChannel;
-use crate::relay::pause::PauseChannel;
-use crate::relay::resend::Resender;
-use crate::relay::status::journal::{Journal, Tone};
-use crate::relay::store::{SessionStart, Store, StoreContent};
-use crate::report::finding::Finding;
+use crate::preflight::{Decision, Preflight, PreflightPurpose, check_reload, preflight, recovery};
 
 /// The backend's settings, and the state that it carries from one session to the next.
 #[derive(Debug)]

@@ -8,16 +8,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::{Buf, Bytes};
-use serde::de::IgnoredAny;
-use serde_json::json;
-
-use crate::config::fuzz::{parse, with_routes};
-use crate::config::{Config, TableConfig, is_legal_topic_name};
-use crate::outbox::{
+use pgoutbox_config::fuzz::{parse, with_routes};
+use pgoutbox_config::{Config, TableConfig, is_legal_topic_name};
+use pgoutbox_outbox::{
     Column, LogicalMessages, OutboxEvent, Shape, Transaction, Tuple, Value, types,
 };
-use crate::postgres::replication::pgoutput::{Message, Streamed};
-use crate::routing::{ContentKind, Destination, Routed, RoutedEvent, Router};
+use pgoutbox_postgres_replication::pgoutput::{Message, Streamed};
+use pgoutbox_routing::{ContentKind, Destination, Routed, RoutedEvent, Router};
+use serde::de::IgnoredAny;
+use serde_json::json;
 
 /// The size of a CopyData frame's header: a type byte, and a 32-bit length that counts everything
 /// after the type byte.

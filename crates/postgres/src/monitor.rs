@@ -52,42 +52,42 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::sync::watch::{self, Receiver, Sender};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
-use tracing::{debug, error, warn};
-
 pub use backfill::BackfillProgress;
 pub use columns::ColumnReport;
 pub use idle::disable_idle_timeout;
 pub use inactive::InactiveSlot;
-pub use report::{HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Walsender};
-
-use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
-use crate::postgres::client::{
-    Connector, HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState, connect,
-};
-use crate::postgres::jobs::resend::ResendSignal;
-use crate::postgres::preflight::danger::Danger;
-use crate::postgres::replication::standbys::{self, StandbySlot};
-use crate::postgres::replication::walsender::matching_standby_name;
-use crate::postgres::store::extra_row::instances::InstanceFollower;
-use crate::postgres::store::extra_row::pause::PauseFollower;
-use crate::postgres::store::extra_row::token;
-use crate::postgres::store::sample::{StoreSample, StoreSampler};
-use crate::postgres::store::shards::members::{Members, SetStatus};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::RequestSender;
-use crate::relay::status::state::RelayStatus;
-use crate::report::lag::LagReport;
 use listing::WalLister;
 use look::{SlotSampler, free_bytes, inbox_duplicates};
+use pgoutbox_config::{Config, PostgresConfig, SourceMode, WalVolume};
+use pgoutbox_postgres_client::{
+    Connector, HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState, connect,
+};
+use pgoutbox_postgres_jobs::resend::ResendSignal;
+use pgoutbox_postgres_replication::standbys::{self, StandbySlot};
+use pgoutbox_postgres_replication::walsender::matching_standby_name;
+use pgoutbox_postgres_store::extra_row::instances::InstanceFollower;
+use pgoutbox_postgres_store::extra_row::pause::PauseFollower;
+use pgoutbox_postgres_store::extra_row::token;
+use pgoutbox_postgres_store::sample::{StoreSample, StoreSampler};
+use pgoutbox_postgres_store::shards::members::{Members, SetStatus};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, error, warn};
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::RequestSender;
+use pgoutbox_relay::status::state::RelayStatus;
+use pgoutbox_report::lag::LagReport;
+pub use report::{HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Walsender};
 use spill::SpillFiles;
 use tables::TableMonitor;
+use tokio::sync::watch::{self, Receiver, Sender};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use watcher::{DiskSample, Watcher};
+
+use crate::preflight::danger::Danger;
 
 /// The minimum delay after a sample before a change of the relay's state triggers another one.
 const MIN_RESAMPLE_DELAY: Duration = Duration::from_millis(300);
@@ -145,6 +145,7 @@ impl SlotMonitor {
     }
 
     /// Removes this instance's entry before the process exits; see [`InstanceFollower::leave`].
+    #[boxed]
     pub async fn leave_instances(&self) {
         let instances = self.monitored_relays.borrow().instances.clone();
         Box::pin(instances.leave()).await;
@@ -663,6 +664,7 @@ impl Monitor {
 }
 
 /// Reads every slot of the server, for a command that cannot reach a running relay.
+#[boxed]
 pub async fn read_slots(settings: &Settings) -> Result<Vec<SlotStatistics>, Failure> {
     let session = connect(settings, "pgoutbox status").await?;
     let sampler = SlotSampler::prepare(&session).await?;

@@ -48,28 +48,30 @@ pub mod polling;
 mod publication_need;
 mod added_tables;
 
+use std::collections::HashMap;
+
 pub use added_tables::{make_fixes_send_existing_rows, with_existing_flags};
 pub use decision::Decision;
+use pgoutbox_config::{Config, PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::RenderRemedy as _;
+use pgoutbox_postgres_client::{self as client, ManagedServer, Settings, SqlSession};
+use pgoutbox_postgres_replication::publication::Coverage;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_replication::slot::SlotInfo;
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::extra_row::pause::PauseFollower;
+use pgoutbox_postgres_store::list_gaps;
+use pgoutbox_postgres_store::shards::members::{Member, Members};
+use pgoutbox_postgres_store::{RelayView, deployment, lease, shards};
+use pgoutbox_postgres_table::{Catalog, CatalogCache};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_routing::Router;
 pub use publication_need::PublicationNeed;
 pub use server::check_server;
 pub use slot::{decide_start, slot_incompatibility};
 pub use table::{PreflightPurpose, coverage, replica_identity_warning};
-
-use std::collections::HashMap;
-
-use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{self, ManagedServer, Settings, SqlSession};
-use crate::postgres::replication::publication::Coverage;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::state::Source;
-use crate::postgres::store::extra_row::pause::PauseFollower;
-use crate::postgres::store::shards::members::{Member, Members};
-use crate::postgres::store::{RelayView, deployment, lease, shards};
-use crate::postgres::table::{Catalog, CatalogCache};
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
-use crate::routing::Router;
 
 /// The subject of the findings about renamed and removed columns. An error with this subject
 /// reports a column hold.
@@ -86,11 +88,13 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// Returns the descriptions of the configured tables.
+    #[boxed]
     pub async fn catalog(&self) -> Result<Catalog, Failure> {
         self.catalog_cache.read(self.session, &self.config.source, /* known */ Vec::new()).await
     }
 
     /// Returns `None` if the relay has no stored state.
+    #[boxed]
     pub async fn view(&self) -> Result<Option<RelayView>, Failure> {
         RelayView::read_with(self.session, &self.config.source, self.catalog_cache).await
     }
@@ -298,7 +302,7 @@ impl Preflight {
         // Only a validation, as by `pgoutbox check`, counts the rows of the gaps. A starting relay
         // leaves that to its monitor.
         if purpose == PreflightPurpose::Validate {
-            let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
+            let gaps = list_gaps(&state, session, &config.source, catalog, &settings.user).await;
             self.findings.extend(
                 gaps.into_iter()
                     .map(|gap| slot::gap_finding(&stored.row.slot, config.source.mode, gap)),
@@ -317,6 +321,7 @@ fn is_missing_grant(finding: &Finding) -> bool {
 
 /// Runs all checks on a new SQL session. Returns their results, and the session for further checks
 /// unless connecting failed. It never returns `Err`, because every failure becomes a finding.
+#[boxed]
 pub async fn preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -354,6 +359,7 @@ pub async fn preflight(
 
 /// Fails unless a relay with this configuration could start once the running relay has stopped.
 /// Also loads its `pauses`.
+#[boxed]
 pub async fn check_reload(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -381,6 +387,7 @@ pub async fn check_reload(
 
 /// Rewrites the fixes for the managed service that hosts the server, such as Amazon RDS. Only a
 /// finding with a remedy can be rewritten.
+#[boxed]
 pub async fn adapt_fixes_to_provider(findings: &mut [Finding], session: &SqlSession) {
     if findings.iter().all(|it| it.remedy.is_none()) {
         return;

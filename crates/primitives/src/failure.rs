@@ -183,7 +183,7 @@ impl Failure {
     }
 
     /// Returns the [cause](Self::cause), if that is a `Failure` too.
-    pub(crate) fn failure_behind(&self) -> Option<&Self> {
+    pub fn failure_behind(&self) -> Option<&Self> {
         self.parts.source.as_deref()?.downcast_ref()
     }
 

@@ -1,5 +1,4 @@
-//! This folder has the small building blocks that every other module may use. It uses no other
-//! folder of the crate.
+//! Provides the small building blocks that every other crate may use.
 //!
 //! - `lsn` defines PostgreSQL's log sequence number, and `timestamp` a wall-clock time in UTC.
 //! - `clock` pairs the monotonic and the wall-clock time, for state machines that must not read a
@@ -11,6 +10,7 @@
 //! - `advice` pairs a problem with its fix, and formats the `pgoutbox` commands that a fix
 //!   recommends.
 //! - `failure` defines the common error type, which says whether to retry, halt or exit.
+//! - `log` has the logging macros.
 //! - `sabotage` injects deliberate bugs and crashes in test builds.
 //! - `stderr` writes to standard error without blocking a relay.
 //! - `backoff` computes the delays between retries.
@@ -31,6 +31,7 @@ pub mod terminal;
 pub mod shell;
 pub mod advice;
 pub mod failure;
+pub mod log;
 pub mod sabotage;
 pub mod stderr;
 pub mod backoff;
@@ -38,6 +39,15 @@ pub mod binding_key;
 pub mod log_limit;
 pub mod window;
 pub mod metrics;
-#[cfg(test)]
-pub(crate) mod special_text;
+#[cfg(any(test, feature = "internals"))]
+pub mod special_text;
 pub mod span;
+
+/// Makes an async function return a boxed `dyn Future`, so that it is compiled once, in its
+/// own crate. Otherwise each crate that awaits it compiles it again, with everything that it
+/// awaits.
+///
+/// Write `#[boxed(?Send)]` if the future is not `Send`. Unlike in a plain async function, an
+/// owned argument or field that the body never names is dropped at once, so do not pass a
+/// guard.
+pub use async_recursion::async_recursion as boxed;

@@ -373,15 +373,13 @@ impl Metrics {
 }
 
 /// Creates a registry that adds [`PREFIX`] and `labels` to every metric.
-pub(crate) fn new_registry(
-    labels: &HashMap<String, String>,
-) -> Result<Registry, prometheus::Error> {
+pub fn new_registry(labels: &HashMap<String, String>) -> Result<Registry, prometheus::Error> {
     Registry::new_custom(Some(PREFIX.to_owned()), Some(labels.clone()))
 }
 
 /// Registers `collector` and returns it. A test build also adds it to the list of all metric
 /// families.
-pub(crate) fn register<C: Collector + Clone + 'static>(
+pub fn register<C: Collector + Clone + 'static>(
     registry: &Registry,
     collector: C,
 ) -> Result<C, prometheus::Error> {

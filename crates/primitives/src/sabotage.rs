@@ -391,11 +391,11 @@ fn fault_from_environment() -> Option<Fault> {
     let name = std::env::var("PGOUTBOX_SABOTAGE").ok()?;
     let fault = parse_fault(&name);
     match fault {
-        Some(_) => tracing::warn!(
+        Some(_) => crate::log::warn!(
             fault = name,
             "fault injection is enabled: delivery guarantees do not hold"
         ),
-        None => tracing::error!(fault = name, "unknown fault; fault injection is disabled"),
+        None => crate::log::error!(fault = name, "unknown fault; fault injection is disabled"),
     }
     fault
 }

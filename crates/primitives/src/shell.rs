@@ -67,7 +67,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::primitives::special_text;
+    use crate::special_text;
 
     #[test]
     fn only_a_text_that_could_be_mistaken_is_quoted() {

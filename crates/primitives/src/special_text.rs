@@ -15,7 +15,7 @@ const WORDS: [&str; 11] =
     ["$$", "$pgoutbox$", "$pgoutbox", "--", "---", "...", "null", ": ", " #", "`, ", "; "];
 
 /// Generates a string of up to seven pieces from [`CHARACTERS`] and [`WORDS`].
-pub(crate) fn text() -> impl Strategy<Value = String> {
+pub fn text() -> impl Strategy<Value = String> {
     let pieces: Vec<_> =
         CHARACTERS.chars().map(String::from).chain(WORDS.map(String::from)).collect();
     prop::collection::vec(prop::sample::select(pieces), 0..8).prop_map(|pieces| pieces.concat())
@@ -23,7 +23,7 @@ pub(crate) fn text() -> impl Strategy<Value = String> {
 
 /// Returns a configuration for `cases` test cases with a fixed seed, so that every run tests the
 /// same inputs.
-pub(crate) fn fixed_seed_config(cases: u32) -> ProptestConfig {
+pub fn fixed_seed_config(cases: u32) -> ProptestConfig {
     ProptestConfig {
         cases,
         rng_seed: RngSeed::Fixed(1),

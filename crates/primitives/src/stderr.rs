@@ -12,10 +12,10 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use parking_lot::{Condvar, Mutex};
-use tracing::warn;
 
 use super::failure::Failure;
 use super::sabotage;
+use crate::log::warn;
 
 /// The longest time for which [`flush`] waits for the reader.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -63,7 +63,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::primitives::special_text;
+    use crate::special_text;
 
     #[test]
     fn a_text_that_is_too_long_ends_with_an_ellipsis() {

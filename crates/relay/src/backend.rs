@@ -6,6 +6,11 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, SourceConfig};
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::window::Window;
 use tokio::sync::{mpsc, watch};
 
 use super::ownership::Holder;
@@ -15,13 +20,9 @@ use super::resend::Resender;
 use super::source::{Batch, Source};
 use super::status::journal::Journal;
 use super::store::{Store, StoreContent};
-use crate::config::{Config, SourceConfig};
-use crate::outbox::Position;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::window::Window;
 
 /// A database that provides one ordered stream of events to one relay at a time.
+#[expect(async_fn_in_trait, reason = "the relay runs on one thread, so no future must be `Send`")]
 pub trait Backend {
     type Source: Source;
 

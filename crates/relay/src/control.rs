@@ -15,17 +15,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::advice::{PARKED_LIST, STATUS, require_reason};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::parked::ParkedFilter;
 use super::status::journal::{Journal, Tone};
-use crate::outbox::Place;
-use crate::primitives::advice::{PARKED_LIST, STATUS, require_reason};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
 
 /// Limits the time from sending a request to its answer. It is shorter than the time after which
 /// the HTTP endpoint closes a connection, so that the operator still receives the timeout as an

@@ -38,7 +38,7 @@
 //!   *evicted* if its sink is unreachable or paused, or its circuit breaker is open. To *withdraw*
 //!   events is to make the sink's client give up those in flight. To *abort* them also closes the
 //!   connections that carry them, which happens when the ownership of the stream ends. Both are a
-//!   [`Recall`](crate::sink::Recall) to the sink.
+//!   [`Recall`](pgoutbox_sink::Recall) to the sink.
 //! - A *candidate* is an event that an earlier session may have delivered. It is *found*, and
 //!   settled without being sent, if its sink shows that the broker has it.
 //! - In a *total outage*, no destination accepts events. If the window fills, a *lookahead* reads
@@ -105,8 +105,13 @@ mod status;
 
 use std::time::Duration;
 
+use pgoutbox_config::OnHalt;
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_sink::SessionNews;
 use tokio::time::Instant;
-use tracing::info;
 
 use self::context::Context;
 pub use self::dispatch::Dispatch;
@@ -127,11 +132,6 @@ use super::receipt::ReceiptBatch;
 use super::source::{Batch, Health};
 use super::status::state::State;
 use super::store::{SessionStart, StoreAnswer};
-use crate::config::OnHalt;
-use crate::outbox::{Place, Position};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
-use crate::sink::SessionNews;
 
 /// The interval at which the driver must send [`Input::Tick`], unless the session is
 /// [quiet](Core::is_quiet).

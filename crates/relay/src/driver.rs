@@ -13,10 +13,15 @@ mod ticker;
 use std::iter;
 use std::time::Duration;
 
+use pgoutbox_config::SinkConfig;
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
-use tracing::{info, warn};
 
 use self::handover::{REOPEN_PATIENCE, recall_and_wait, recall_if_slow};
 use self::ticker::Ticker;
@@ -31,11 +36,6 @@ use super::status::liveness::Liveness;
 use super::status::publisher::Publisher;
 use super::stop::{StopRequest, StopSignal};
 use super::store::{Store, StoreAnswer};
-use crate::config::SinkConfig;
-use crate::outbox::Position;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
 
 /// How long a server that is shutting down may keep streaming before the relay disconnects.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);

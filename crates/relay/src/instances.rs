@@ -25,6 +25,7 @@ mod token;
 
 use std::time::Duration;
 
+use pgoutbox_primitives::host;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -38,7 +39,6 @@ pub use self::token::StoredToken;
 use super::ownership::Ownership;
 use super::pause::PausedSink;
 use super::status::state::{SinkStatus, State};
-use crate::primitives::host;
 
 /// The time between two exchanges, in each of which an instance reads the other entries and stores
 /// its own.
@@ -172,7 +172,7 @@ impl InstanceChannel {
     }
 
     /// Creates the channel of an instance that has this `ownership`.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "internals"))]
     pub fn example(ownership: Ownership) -> Self {
         let instances = Self::default();
         instances.set_ownership(ownership);
@@ -275,9 +275,10 @@ fn assign<T: PartialEq>(field: &mut T, value: T) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::Failure;
+
     use super::*;
-    use crate::primitives::failure::Failure;
-    use crate::relay::status::state::BlockedDestination;
+    use crate::status::state::BlockedDestination;
 
     #[test]
     fn a_sink_is_down_only_if_it_fails_as_a_whole_and_is_not_paused() {

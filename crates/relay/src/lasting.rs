@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 #[cfg(feature = "cassandra")]
 use parking_lot::Mutex;
+use pgoutbox_primitives::metrics::Counters;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_sink::TopicLosses;
 
 use super::instances::InstanceChannel;
 use super::status::journal::Journal;
 use super::status::publisher::Publisher;
-use crate::primitives::metrics::Counters;
-use crate::primitives::timestamp::Timestamp;
-use crate::sink::TopicLosses;
 
 /// The state of a relay that lasts as long as its process. The relay of each configuration borrows
 /// it.

@@ -7,11 +7,11 @@
 //!      └── core `step(now, input, &mut effects)`: synchronous, deterministic, and simulated in tests
 //! ```
 //!
-//! This folder depends on no particular database. A database's backend implements the contracts in
+//! This crate depends on no particular database. A database's backend implements the contracts in
 //! [`backend`], [`source`], [`store`] and [`resend`]. The active instance *owns* the stream: it
 //! holds the replication slot or, without one, a *lease*, which is a lock that expires.
 //!
-//! A [`Failure`](crate::primitives::failure::Failure) has a *class*: a `Transient` one ends by
+//! A [`Failure`](pgoutbox_primitives::failure::Failure) has a *class*: a `Transient` one ends by
 //! itself, a `Fixable` one needs an operator, a `Definite` one is permanent, and `Poison` concerns
 //! one event. Its *scope* says whether the event, its destination or its sink is at fault.
 //!

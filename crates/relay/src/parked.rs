@@ -14,14 +14,14 @@ mod rerouting;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use pgoutbox_outbox::{OutboxEvent, Place, Shape, Transaction};
+use pgoutbox_primitives::advice::PARKED_RETRY;
+use pgoutbox_primitives::failure::{Failure, FailureScope};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{DeadLetterCause, UNMATCHED_CODE};
 use serde::{Deserialize, Serialize};
 
 pub use self::rerouting::{Assignment, Rerouter};
-use crate::outbox::{OutboxEvent, Place, Shape, Transaction};
-use crate::primitives::advice::PARKED_RETRY;
-use crate::primitives::failure::{Failure, FailureScope};
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::{DeadLetterCause, UNMATCHED_CODE};
 
 /// The history of an event's failed deliveries.
 #[derive(Clone, Debug)]

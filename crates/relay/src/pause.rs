@@ -9,12 +9,11 @@
 //! The backend stores the pauses and decides when they expire. The relay sends nothing to a paused
 //! sink, but lets the events in flight finish.
 
+use pgoutbox_config::SinkConfig;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use tokio::sync::watch;
-
-use crate::config::SinkConfig;
-use crate::primitives::timestamp::Timestamp;
 
 /// The code of the failure for which the events of a paused sink are held and parked.
 pub const PAUSED_CODE: &str = "paused";

@@ -9,12 +9,11 @@ use std::collections::HashMap;
 use std::iter;
 use std::sync::Arc;
 
+use pgoutbox_outbox::{OutboxEvent, Role, Shape};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_sink::{ClusterIdentity, RecordOffset};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
-
-use crate::outbox::{OutboxEvent, Role, Shape};
-use crate::primitives::timestamp::Timestamp;
-use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The most events in one batch, which bounds the size of a stored row.
 const MAX_BATCH_EVENTS: usize = 4096;

@@ -21,15 +21,15 @@ mod attempts;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use pgoutbox_outbox::{OutboxEvent, Transaction};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_routing::ResendRedirect;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tracing::warn;
 
 pub use self::attempts::{Attempts, MAX_ISOLATED_FAILING_KEYS};
-use crate::outbox::{OutboxEvent, Transaction};
-use crate::primitives::failure::Failure;
-use crate::routing::ResendRedirect;
 
 const ORDER_QUEUE_CAPACITY: usize = 4;
 

@@ -5,22 +5,23 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use pgoutbox_config::Config;
+use pgoutbox_primitives::log::debug;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_sink::SinkFault;
+use pgoutbox_sink::start::{self, StartSink};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::debug;
 
 use super::instances::{FaultId, InstanceChannel, TestedFault};
 use super::pause::PauseChannel;
-use crate::config::Config;
-use crate::primitives::sabotage;
-use crate::sink::SinkFault;
-use crate::sink::start;
 
 /// How long to wait before a test is repeated.
 const RETEST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the task that runs the tests, until the returned set is dropped.
 pub(super) fn spawn(
+    start_sink: StartSink,
     config: Config,
     pauses: PauseChannel,
     instances: InstanceChannel,
@@ -33,7 +34,7 @@ pub(super) fn spawn(
             drop(views.wait_for(|view| view.fitness_tracker.needs_test).await);
 
             let paused = pauses.paused_names(&config.sinks);
-            match start::test_for_faults(&config, &paused).await {
+            match start::test_for_faults(start_sink, &config, &paused).await {
                 Ok(faults) => instances.record_test(faults.iter().map(describe_fault).collect()),
                 Err(failure) => debug!(%failure, "cannot test the sinks"),
             }

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::outbox::{OutboxEvent, Position, Transaction};
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::window::WindowReservation;
+use pgoutbox_outbox::{OutboxEvent, Position, Transaction};
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::window::WindowReservation;
 
 /// One item of a source's stream. Items arrive in commit order.
 #[derive(Debug)]
@@ -100,6 +100,7 @@ pub struct RetainedLog {
 
 /// The control handle of an open stream. Drop the receiver of the batch channel before calling
 /// `finish` or `abort`.
+#[expect(async_fn_in_trait, reason = "the relay runs on one thread, so no future must be `Send`")]
 pub trait Source {
     /// Tells the source that all events up to `position` are settled. This never blocks.
     fn confirm(&self, position: Position);

@@ -19,15 +19,15 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::{DeduplicationScope, ReceiptedRecord};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::control::ParkedRequest;
 use super::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals, Refusal};
 use super::receipt::ReceiptBatch;
-use crate::outbox::{Place, Position};
-use crate::primitives::failure::Failure;
-use crate::sink::{DeduplicationScope, ReceiptedRecord};
 
 /// The capacity of the job queue and the answer queue. It is ample, because the core awaits the
 /// answers of at most two writes of receipts, and of one job of each other kind.
@@ -129,7 +129,7 @@ pub struct SessionStart {
     pub deferred_tables: HashSet<(String, String)>,
     /// What the sinks include in their deduplication IDs.
     pub deduplication: DeduplicationScope,
-    /// The commits whose events a sink may [find](crate::sink::SinkClient::find) instead of
+    /// The commits whose events a sink may [find](pgoutbox_sink::SinkClient::find) instead of
     /// sending them. An earlier session may have read them from the stream, and no overlap
     /// repeats them on purpose. The range is empty for a session that reads the tables.
     pub candidate_commits: Range<Position>,

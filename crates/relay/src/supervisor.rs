@@ -22,10 +22,20 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use pgoutbox_config::{Config, OnHalt};
+use pgoutbox_net::registry::LoadedSchemas;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{error, warn};
+use pgoutbox_primitives::metrics::{Metrics, SinkMetrics};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::span::SpanQueue;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_sink::start::StartSink;
+use pgoutbox_sink::{Mailbox, Sink};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{error, warn};
 
 use super::backend::{Backend, OpenContext, Opened, Stream};
 use super::control::{RequestReceiver, RequestSender};
@@ -40,15 +50,6 @@ use super::sink_test;
 use super::status::liveness::Liveness;
 use super::status::state::{Clause, RelayStatus, ReportedFailure, State};
 use super::stop::StopSignal;
-use crate::config::{Config, OnHalt};
-use crate::net::registry::LoadedSchemas;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::metrics::{Metrics, SinkMetrics};
-use crate::primitives::sabotage;
-use crate::primitives::span::SpanQueue;
-use crate::primitives::timestamp::Timestamp;
-use crate::sink::{Mailbox, Sink};
 
 /// Backoff after a transient failure and in standby. Short, because it delays recovery from a
 /// failover.
@@ -80,6 +81,7 @@ pub struct Options {
 pub struct Relay<B> {
     pub config: Config,
     pub backend: B,
+    start_sink: StartSink,
     /// What outlasts this relay. `metrics` adds to its counters.
     pub lasting: Arc<LastingState>,
     pub metrics: Arc<Metrics>,
@@ -118,6 +120,7 @@ impl<B: Backend> Relay<B> {
     pub fn new(
         config: Config,
         backend: B,
+        start_sink: StartSink,
         lasting: Arc<LastingState>,
         options: Options,
     ) -> Result<Self, Failure> {
@@ -133,6 +136,7 @@ impl<B: Backend> Relay<B> {
             pause_channel: backend.pause_channel(),
             config,
             backend,
+            start_sink,
             metrics: Arc::new(metrics),
             liveness: Liveness::new(),
             spans: None,
@@ -221,7 +225,12 @@ impl<B: Backend> Relay<B> {
         if let Some(faults) = self.reload_faults.take() {
             instances.record_test(faults);
         }
-        sink_test::spawn(self.config.clone(), self.pause_channel.clone(), instances.clone())
+        sink_test::spawn(
+            self.start_sink,
+            self.config.clone(),
+            self.pause_channel.clone(),
+            instances.clone(),
+        )
     }
 
     fn set_ownership(&self, ownership: Ownership) {

@@ -5,11 +5,10 @@
 use std::collections::HashSet;
 use std::fmt;
 
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::terminal::escape;
 use serde::Serialize;
-
-use crate::primitives::advice::Advice;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::terminal::escape;
 
 /// The column at which a finding's fix starts: after the severity's 8 columns, a space and `fix: `.
 const FIX_INDENT_COLUMNS: usize = 14;
@@ -63,6 +62,14 @@ pub enum Remedy {
     GrantReplication(String),
     /// Replace a lost slot.
     Recover,
+}
+
+impl Remedy {
+    /// Builds the remedy of changing a setting that takes effect on reload. In the instructions,
+    /// `note` follows the command in parentheses, unless it is empty. No text precedes the command.
+    pub fn set(name: &'static str, value: impl Into<String>, note: &'static str) -> Self {
+        Self::Reload { intro: "", name, value: value.into(), note }
+    }
 }
 
 impl Finding {
@@ -323,7 +330,7 @@ mod tests {
         for id in ["a\"; b", "it's; b"] {
             let fix = format!(
                 "`{}`",
-                crate::primitives::shell::command(["pgoutbox", "parked", "show", id])
+                pgoutbox_primitives::shell::command(["pgoutbox", "parked", "show", id])
             );
             assert_eq!(format_fix_lines(&fix, 1), fix);
         }

@@ -1,11 +1,10 @@
 //! Describes how far a relay is behind its source. Each backend's monitor samples the source
 //! periodically, and provides this report for the status.
 
+use pgoutbox_primitives::advice::{AUDIT, Advice};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
 use serde::{Deserialize, Serialize};
-
-use crate::primitives::advice::{AUDIT, Advice};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]

@@ -1,13 +1,12 @@
 //! Describes parked events for commands such as `pgoutbox parked list` and `parked show`. Each
 //! backend reads these records from its store, and the commands print them as text or JSON.
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::{ParkedState, SelectedEvent, may_skip};
 use serde::{Deserialize, Serialize};
-
-use crate::outbox::Place;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{ParkedState, SelectedEvent, may_skip};
 
 /// What to do about an undeliverable event of a relay that has no `slot`, and so cannot skip it.
 pub const NO_SLOT_FIX: &str = "correct the cause of the failure, or restart the relay: without a slot, that \

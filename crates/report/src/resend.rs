@@ -4,9 +4,8 @@
 //! A resend takes the tables in the order of their names, and a table's ordering keys in the order
 //! of their hashes. It sends each key's rows from oldest to newest.
 
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::primitives::timestamp::Timestamp;
 
 /// The maximum number of undeliverable events that one relay lists in [`ResendProgress::refused`].
 pub const MAX_LISTED_REASONS: usize = 10;

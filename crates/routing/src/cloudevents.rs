@@ -9,6 +9,9 @@
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use pgoutbox_config::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
+use pgoutbox_outbox::Shape;
+use pgoutbox_primitives::timestamp::Timestamp;
 use smallvec::SmallVec;
 
 use super::error::RoutingError;
@@ -16,9 +19,6 @@ use super::event::{CONTENT_TYPE, ContentKind, Headers};
 use super::json::{JsonEncoding, JsonTemplate, require_utf8, write_json_string};
 use super::row::{Row, ValueSource};
 use super::template::Template;
-use crate::config::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
-use crate::outbox::Shape;
-use crate::primitives::timestamp::Timestamp;
 
 /// The ASCII characters that a header value must percent-encode (HTTP binding, section 3.1.3.2).
 /// All non-ASCII characters are encoded too.

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_config::{ConvertersConfig, TargetConfig};
+use pgoutbox_primitives::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Headers, RouteIndex, RoutedEvent};
 use super::row::Row;
 use super::target::{NameCache, Target};
-use crate::config::{ConvertersConfig, TargetConfig};
-use crate::primitives::failure::Failure;
 
 /// The header of a dead letter that names the event's original destination.
 pub const ORIGINAL_TARGET_HEADER: &str = "pgoutbox-target";

@@ -1,14 +1,14 @@
 //! Lists the reasons why an event cannot be routed. The router converts each into an error code,
 //! and a failure with a message and a fix for the operator.
 
+use pgoutbox_config::NameRules;
+use pgoutbox_outbox::{MISSING_COLUMN_CODE, Shape};
+use pgoutbox_primitives::advice::{PARKED_SKIP, RESEND};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_schema::{ProvisionalVerdict, Rejection, RejectionCause};
 use serde::de::IgnoredAny;
 
 use super::row::{describe_origin, table_name};
-use crate::config::NameRules;
-use crate::outbox::{MISSING_COLUMN_CODE, Shape};
-use crate::primitives::advice::{PARKED_SKIP, RESEND};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
 
 /// The error code of an event that no route matches.
 pub const UNMATCHED_CODE: &str = "unmatched";

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Transaction, types};
 use smallvec::SmallVec;
 
 use super::row::unpadded;
-use crate::outbox::{OutboxEvent, Role, RoleSource, Transaction, types};
 
 /// Index of a sink in the configuration's order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,7 +27,7 @@ impl RouteIndex {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Destination {
     /// A topic, SQS queue, NATS subject or HTTP path, which is valid under its sink's
-    /// [`NameRules`](crate::config::NameRules).
+    /// [`NameRules`](pgoutbox_config::NameRules).
     Topic(Arc<str>),
     /// A RabbitMQ exchange (the empty name is the default exchange) and the routing key for it,
     /// each of at most 255 bytes.

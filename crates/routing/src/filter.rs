@@ -3,11 +3,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pgoutbox_config::Filter;
+use pgoutbox_outbox::time_micros;
 use serde::de::IgnoredAny;
 
 use super::connect;
-use crate::config::Filter;
-use crate::outbox::time_micros;
 
 /// The length of a W3C `traceparent` of version 0, with its version, two IDs and flags. Later
 /// versions may be longer.

@@ -1,20 +1,20 @@
 //! Implements a route's `headers_from` setting, which takes additional headers from a column of the
 //! row.
 //!
-//! The column holds a JSON object or [pairs](crate::routing). The events of a route share one list
+//! The column holds a JSON object or [pairs](crate). The events of a route share one list
 //! of names in their [`Headers`], so an event that gets more headers needs its own copy of it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use pgoutbox_config::Filter;
 use serde_json::value::RawValue;
 
 use super::error::RoutingError;
 use super::event::Headers;
 use super::filter;
 use super::row::{Row, ValueSource};
-use crate::config::Filter;
 
 /// Adds a header for each member of the JSON object in `column`, sorted by name. Existing headers
 /// are not overwritten, and a NULL column adds nothing. The column's filters apply to each value.

@@ -10,13 +10,13 @@ use std::io::Write as _;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
+use pgoutbox_config::{Filter, JsonConfig, TemplatePart};
+use pgoutbox_outbox::{Shape, types};
 
 use super::error::RoutingError;
 use super::filter::is_json;
 use super::row::{Row, ValueSource};
 use super::template::Template;
-use crate::config::{Filter, JsonConfig, TemplatePart};
-use crate::outbox::{Shape, types};
 
 /// The template of a JSON value, with its columns resolved for one shape.
 #[derive(Debug)]

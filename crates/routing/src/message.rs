@@ -10,6 +10,11 @@
 //! 5. The unchanged payload.
 
 use bytes::Bytes;
+use pgoutbox_config::{
+    Converter, Filter, JsonConfig, MessageConfig, TemplateText, TimestampConfig,
+};
+use pgoutbox_outbox::{Role, Shape, Transaction, types};
+use pgoutbox_schema::RecordPart;
 
 use super::cloudevents::{CloudEvents, EventData};
 use super::connect::Encoder;
@@ -18,9 +23,6 @@ use super::event::{ContentKind, Headers};
 use super::json::JsonTemplate;
 use super::row::{Row, ValueSource};
 use super::time::TimestampSource;
-use crate::config::{Converter, Filter, JsonConfig, MessageConfig, TemplateText, TimestampConfig};
-use crate::outbox::{Role, Shape, Transaction, types};
-use crate::schema::RecordPart;
 
 /// A route's message settings, with their columns resolved for one shape.
 #[derive(Debug)]

@@ -10,11 +10,12 @@ mod members;
 
 use std::borrow::Cow;
 
+use pgoutbox_config::RouteConfig;
+use pgoutbox_outbox::{OutboxEvent, Role, Shape, Transaction, Tuple, Value, types};
+
 use self::members::{MemberTree, RemovalError};
 use super::error::RoutingError;
 use super::row::{Row, ValueSource, table_name};
-use crate::config::RouteConfig;
-use crate::outbox::{OutboxEvent, Role, Shape, Transaction, Tuple, Value, types};
 
 /// The `omit` setting of one route, with its columns resolved for one shape.
 #[derive(Debug)]

@@ -10,10 +10,10 @@ use std::hash::{BuildHasher, Hasher};
 
 use bytes::Bytes;
 use foldhash::quality::FixedState;
+use pgoutbox_outbox::{OutboxEvent, Role, Shape, Transaction};
 
 use super::error::RoutingError;
 use super::row::{Row, ValueSource};
-use crate::outbox::{OutboxEvent, Role, Shape, Transaction};
 
 /// An arbitrary seed. Changing it changes every hash.
 const SEED: u64 = 0x7067_6f75_7462_6f78;

@@ -11,6 +11,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_config::{Filter, Location, MatchConfig, RouteConfig, TemplateText};
+use pgoutbox_outbox::{Role, Shape, types};
+use pgoutbox_schema::RecordPart;
 use smallvec::SmallVec;
 
 use super::Destination;
@@ -25,9 +28,6 @@ use super::target::Target;
 use super::template::Template;
 use super::trace_context::TraceContext;
 use super::{ContentKind, Headers, RouteIndex, SinkIndex, headers_from};
-use crate::config::{Filter, Location, MatchConfig, RouteConfig, TemplateText};
-use crate::outbox::{Role, Shape, types};
-use crate::schema::RecordPart;
 
 /// A configured route that is bound to one shape.
 #[derive(Debug)]

@@ -21,6 +21,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_config::{
+    ColumnConfig, Config, ConfigError, Location, OnUnmatched, RejectionPolicy, RouteConfig,
+    SourceConfig, TableConfig, TimestampConfig, did_you_mean, most_similar,
+};
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
+use pgoutbox_primitives::advice::RECOVER;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_schema::ProvisionalVerdict;
 
 pub use self::locate::{Located, MessageLocation};
 use self::plans::{Plan, PlanCache};
@@ -33,15 +42,6 @@ use super::route::Route;
 use super::row::{Row, ValueSource, describe_origin, table_name};
 use super::target::NameCache;
 use super::time;
-use crate::config::{
-    ColumnConfig, Config, ConfigError, Location, OnUnmatched, RejectionPolicy, RouteConfig,
-    SourceConfig, TableConfig, TimestampConfig, did_you_mean, most_similar,
-};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
-use crate::primitives::advice::RECOVER;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::sabotage::{self, Fault};
-use crate::schema::ProvisionalVerdict;
 
 /// The outcome of routing one event.
 #[derive(Debug)]

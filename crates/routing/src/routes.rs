@@ -6,11 +6,11 @@
 //! are tested against a row, with the same result as testing all routes.
 
 use foldhash::HashMap;
+use pgoutbox_config::MatchConfig;
 
 use super::error::RoutingError;
 use super::route::Route;
 use super::row::{Row, ValueSource};
-use crate::config::MatchConfig;
 
 /// A column is indexed only if the routes have at least this many conditions on it. Testing fewer
 /// is cheaper than a lookup.

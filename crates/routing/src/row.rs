@@ -12,16 +12,16 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use pgoutbox_config::{Filter, TemplatePart};
+use pgoutbox_outbox::{
+    Binding, OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pairs, types,
+};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::parse_hex;
 use smallvec::SmallVec;
 
 use super::error::RoutingError;
 use super::{filter, member};
-use crate::config::{Filter, TemplatePart};
-use crate::outbox::{
-    Binding, OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pairs, types,
-};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::parse_hex;
 
 /// An OID that no type has. A column with this type is read without any conversion.
 const OPAQUE_TYPE: u32 = 0;

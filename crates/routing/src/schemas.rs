@@ -11,11 +11,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_config::{AvroConfig, Converter, RouteConfig};
+use pgoutbox_schema::{Framing, OptionalMembers, RecordPart, Subjects};
 
 use super::error::RoutingError;
 use super::event::{Destination, Headers, RoutedEvent};
-use crate::config::{AvroConfig, Converter, RouteConfig};
-use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 
 /// The schemas of one route. A field is `None` if the route has no such schema.
 #[derive(Debug)]

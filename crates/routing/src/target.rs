@@ -9,17 +9,17 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_config::{
+    ConvertersConfig, MAX_AMQP_NAME_BYTES, NameRules, Rename, TargetConfig, TemplateText,
+};
+use pgoutbox_outbox::Shape;
+use pgoutbox_schema::RecordPart;
 
 use super::Destination;
 use super::connect::Encoder;
 use super::error::RoutingError;
 use super::row::Row;
 use super::template::Template;
-use crate::config::{
-    ConvertersConfig, MAX_AMQP_NAME_BYTES, NameRules, Rename, TargetConfig, TemplateText,
-};
-use crate::outbox::Shape;
-use crate::schema::RecordPart;
 
 /// The name cache is cleared when it reaches this size. A route that keeps producing new names
 /// gains nothing from a cache.

@@ -2,11 +2,11 @@
 //! values. A template is a sequence of *parts*, each of which is literal text or a placeholder.
 
 use bytes::Bytes;
+use pgoutbox_config::{Escape, Filter, NameRules, TemplatePart, TemplateText};
+use pgoutbox_outbox::Shape;
 
 use super::error::RoutingError;
 use super::row::{Row, ValueSource};
-use crate::config::{Escape, Filter, NameRules, TemplatePart, TemplateText};
-use crate::outbox::Shape;
 
 /// A template with its placeholders resolved for one shape.
 #[derive(Debug)]

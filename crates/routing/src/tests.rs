@@ -24,14 +24,14 @@ mod routes;
 
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, ConfigError, TableConfig};
+use pgoutbox_outbox::types::{self, BYTEA, TEXT};
+use pgoutbox_outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
+use pgoutbox_primitives::failure::FailureClass;
+use pgoutbox_primitives::lsn::Lsn;
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::{Config, ConfigError, TableConfig};
-use crate::outbox::types::{self, BYTEA, TEXT};
-use crate::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
-use crate::primitives::failure::FailureClass;
-use crate::primitives::lsn::Lsn;
 
 // The indexes of the columns in the standard shape.
 const ID: usize = 0;

@@ -1,10 +1,11 @@
 //! Implements a route's `timestamp` setting, which takes a message's timestamp from the commit or
 //! from a column, or leaves it to the broker.
 
+use pgoutbox_config::{TimeUnit, TimestampConfig};
+use pgoutbox_outbox::{Shape, Transaction, time_micros, types};
+
 use super::error::RoutingError;
 use super::row::{Row, ValueSource};
-use crate::config::{TimeUnit, TimestampConfig};
-use crate::outbox::{Shape, Transaction, time_micros, types};
 
 /// The earliest timestamp that is taken from a column, 1 ms after the Unix epoch. Brokers do not
 /// accept negative timestamps, and librdkafka replaces 0 ms with the current time.

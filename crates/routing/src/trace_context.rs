@@ -6,11 +6,11 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use indexmap::IndexMap;
+use pgoutbox_primitives::span::TraceParent;
 use serde_json::value::RawValue;
 
 use super::event::Headers;
 use super::row::{Row, ValueSource};
-use crate::primitives::span::TraceParent;
 
 /// Each header's name and maximum length in bytes. The limits cover what the W3C specifications
 /// require a system to propagate.

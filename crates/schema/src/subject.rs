@@ -21,11 +21,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use tokio::time::Instant;
 
 use super::Violation;
 use super::version::{SchemaVersion, SchemaVersions, merge_versions, newest_index};
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// The time between routine refreshes of a subject in use.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(30);

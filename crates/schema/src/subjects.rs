@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::subject::{REFRESH_INTERVAL, Rejection, RuleEnforcement, Subject};
 use super::version::{SchemaVersion, SchemaVersions};
 use super::{RecordPart, Violation};
-use crate::primitives::failure::Failure;
 
 /// How many subjects are kept besides the *preloaded* ones, which were fetched when the relay
 /// started.

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_primitives::failure::Failure;
 
 use super::{AvroSchema, Framing, JsonSchema};
-use crate::primitives::failure::Failure;
 
 /// How many versions a subject keeps besides its primary version.
 pub const MAX_OTHER_VERSIONS: usize = 5;

@@ -22,21 +22,22 @@ mod fleet;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use fleet::{FleetAlertKind, FleetAlerts, FleetCondition};
+use pgoutbox_config::{AlertMetric, Config, FleetConfig, ReceiverConfig, Severity};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{error, info, warn};
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::journal::{Journal, Tone};
+use receiver::{AlertOrigin, LatestAlerts, has_new_fix};
+use rule::{Alert, RuleState};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
-use tracing::{error, info, warn};
 
 use super::status::{AlertStatus, History, Moment, Readings, Status};
-use crate::config::{AlertMetric, Config, FleetConfig, ReceiverConfig, Severity};
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::journal::{Journal, Tone};
-pub use fleet::{FleetAlertKind, FleetAlerts, FleetCondition};
-use receiver::{AlertOrigin, LatestAlerts, has_new_fix};
-use rule::{Alert, RuleState};
 
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -205,14 +206,16 @@ pub type ReceiverResults<'a> = Vec<(&'a ReceiverConfig, Result<(), Failure>)>;
 const TEST_ALERT: &str = "PgoutboxTest";
 
 /// Sends a test alert to every receiver of `config`, first firing and then resolved.
-pub async fn send_test(config: &Config) -> ReceiverResults<'_> {
+#[boxed]
+pub async fn send_test<'a>(config: &'a Config) -> ReceiverResults<'a> {
     let labels = rule::common_labels(config, TEST_ALERT, Severity::Info);
     let firing = test_alert(&format!("relay `{}`", config.name), labels);
     fire_and_resolve(&AlertOrigin::of(config), &config.alerts.receivers, &firing).await
 }
 
 /// Does the same as [`send_test`] for the receivers of a fleet's supervisor.
-pub async fn send_fleet_test(config: &FleetConfig) -> ReceiverResults<'_> {
+#[boxed]
+pub async fn send_fleet_test<'a>(config: &'a FleetConfig) -> ReceiverResults<'a> {
     let FleetConfig { alerts, http_listen, .. } = config;
     let labels = rule::instance_labels(alerts, *http_listen, TEST_ALERT, Severity::Info);
     let origin = AlertOrigin { relay: None, repeat: alerts.repeat, generator_url: None };
@@ -261,7 +264,7 @@ mod tests {
         let text = "source: {postgres: {url: postgres://localhost/shop}}";
         let file = None;
         let config = Config::parse(text, file, &|_env_name| None).unwrap();
-        let page = include_str!("../../docs/alerts.md");
+        let page = include_str!("../../../docs/alerts.md");
         for AlertStatus { name, metric, rule, severity, runbook_url, .. } in
             configured_rules(&config)
         {

@@ -9,27 +9,26 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch::Receiver;
-
 #[cfg(feature = "cassandra")]
-use crate::cassandra::backend::{Cassandra, CassandraSource};
-use crate::config::{Config, SourceConfig};
-use crate::outbox::Position;
-use crate::postgres::backend::{Postgres, PostgresSource};
-use crate::postgres::jobs::audit::Auditor;
-use crate::postgres::jobs::retention::Cleaner;
-use crate::postgres::jobs::schedule::start_mover;
-use crate::postgres::store::extra_row::forwarding::RequestForwarder;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::relay::LastingState;
-use crate::relay::backend::{
+use pgoutbox_cassandra::backend::{Cassandra, CassandraSource};
+use pgoutbox_config::{Config, SourceConfig};
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres::backend::{Postgres, PostgresSource};
+use pgoutbox_postgres_jobs::audit::Auditor;
+use pgoutbox_postgres_jobs::retention::Cleaner;
+use pgoutbox_postgres_jobs::schedule::start_mover;
+use pgoutbox_postgres_store::extra_row::forwarding::RequestForwarder;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_relay::LastingState;
+use pgoutbox_relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress,
 };
-use crate::relay::pause::PauseChannel;
-use crate::relay::source::{Health, Source};
-use crate::relay::status::state::RelayStatus;
+use pgoutbox_relay::pause::PauseChannel;
+use pgoutbox_relay::source::{Health, Source};
+use pgoutbox_relay::status::state::RelayStatus;
+use tokio::sync::watch::Receiver;
 
 #[derive(Debug)]
 pub enum AnyBackend {
@@ -101,7 +100,7 @@ impl AnyBackend {
             #[cfg(feature = "cassandra")]
             Self::Cassandra(cassandra) => {
                 let lease = cassandra.latest_lease.clone();
-                Box::new(crate::cassandra::retention::start(&cassandra.config, metrics, lease))
+                Box::new(pgoutbox_cassandra::retention::start(&cassandra.config, metrics, lease))
             }
         }
     }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use pgoutbox_config::HttpTls;
+use pgoutbox_net::tls::server_config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use rustls::ServerConfig;
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsAcceptor;
-
-use crate::config::HttpTls;
-use crate::net::tls::server_config;
-use crate::primitives::failure::Failure;
 
 #[derive(Debug)]
 pub struct ServerCertificate {
@@ -49,7 +49,7 @@ impl ServerCertificate {
             Ok(config) => *self.last_valid.lock() = config,
             Err(_) if was_failing => {}
             Err(failure) => {
-                tracing::warn!(%failure, fix = failure.known_fix(), "keeping the previous certificate");
+                log::warn!(%failure, fix = failure.known_fix(), "keeping the previous certificate");
             }
         }
     }

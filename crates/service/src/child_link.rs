@@ -8,12 +8,12 @@ use std::io::{self, BufRead, Write};
 use std::net::SocketAddr;
 use std::thread;
 
+use pgoutbox_config::ConfigFile;
+use pgoutbox_primitives::advice::RUN;
+use pgoutbox_primitives::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::signals::{ControlRequest, ControlSender};
-use crate::config::ConfigFile;
-use crate::primitives::advice::RUN;
-use crate::primitives::failure::Failure;
 
 /// A message to the child.
 #[derive(Debug, Deserialize, Serialize)]
@@ -85,7 +85,7 @@ pub(super) fn write_line(output: &mut impl Write, message: &impl Serialize) -> i
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::signals;
+    use crate::signals;
 
     #[test]
     fn a_child_gets_the_applied_text_then_its_reloads_and_stops_at_the_end() {

@@ -8,10 +8,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use pgoutbox_config::{FleetConfig, Severity};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
-
-use crate::config::{FleetConfig, Severity};
 
 /// The endpoint's connection to the fleet's supervisor.
 #[derive(Clone, Debug)]

@@ -68,6 +68,11 @@ use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::terminal::escape;
+use pgoutbox_relay::status::state::State;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -76,9 +81,6 @@ use tokio_util::either::Either;
 use self::checks::CheckRunner;
 use super::certificate::ServerCertificate;
 use super::status::{Audience, Status, StatusSnapshot};
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::escape;
-use crate::relay::status::state::State;
 
 /// The time limit from accepting a connection to the last byte of the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -200,6 +202,7 @@ pub async fn bind(listen: SocketAddr) -> Result<TcpListener, Failure> {
 
 /// Binds `first` or the next free port, since other relays may run on this host. Returns `None` if
 /// every attempt fails.
+#[boxed]
 pub async fn bind_free_port(first: SocketAddr) -> Option<TcpListener> {
     let ports = (first.port()..=u16::MAX).take(MAX_PORTS_TO_TRY);
     let addresses: Vec<_> = ports.map(|port| SocketAddr::new(first.ip(), port)).collect();
@@ -249,7 +252,7 @@ impl Drop for HttpServer {
 
 fn log_address(listener: &TcpListener) {
     if let Ok(address) = listener.local_addr() {
-        tracing::info!(%address, "http endpoint listening");
+        log::info!(%address, "http endpoint listening");
     }
 }
 
@@ -270,7 +273,7 @@ async fn accept_connections(listener: TcpListener, responder: Responder) {
                 connections.spawn(serve_connection(stream, peer, responder, is_full.subscribe()));
             }
             Err(error) => {
-                tracing::warn!(%error, "http endpoint cannot accept a connection");
+                log::warn!(%error, "http endpoint cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -319,10 +322,10 @@ async fn serve_connection(
         biased;
         result = tokio::time::timeout(CONNECTION_TIMEOUT, connection) => match result {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "http connection failed"),
-            Err(_) => tracing::debug!("http connection timed out"),
+            Ok(Err(error)) => log::debug!(%error, "http connection failed"),
+            Err(_) => log::debug!("http connection timed out"),
         },
-        () = must_make_room => tracing::debug!("idle http connection closed to make room"),
+        () = must_make_room => log::debug!("idle http connection closed to make room"),
     }
 }
 

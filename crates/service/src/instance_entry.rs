@@ -8,13 +8,13 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::sabotage;
+use pgoutbox_relay::instances::InstanceState;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::status::{ActiveStatus, Audience, Status};
-use crate::primitives::sabotage;
-use crate::relay::instances::InstanceState;
 
 /// Starts a task that updates this instance's entry whenever the relay publishes its status or the
 /// alerts are evaluated, until the returned set is dropped.
@@ -114,9 +114,10 @@ fn counts(report: &ActiveStatus) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_relay::status::state::{ObstacleStatus, ParkedStatus};
+
     use super::*;
-    use crate::relay::status::state::{ObstacleStatus, ParkedStatus};
-    use crate::service::status::{StatusSnapshot, list_attention};
+    use crate::status::{StatusSnapshot, list_attention};
 
     const INTERVAL: Duration = Duration::from_secs(5);
 

@@ -13,9 +13,9 @@
 //! A [`status::Status`] is a handle to the running relay, with its configuration, its state and its
 //! channel for requests. A [`status::StatusSnapshot`] holds its values at one moment. Only a
 //! Cassandra relay has a `consumer_group`, so that field also tells the backends apart.
-//! The web UI draws on the relay's [journal](crate::relay::status::journal) of recent history.
+//! The web UI draws on the relay's [journal](pgoutbox_relay::status::journal) of recent history.
 //!
-//! Held and parked events are listed by [obstacle](crate::relay::status::state::ObstacleStatus),
+//! Held and parked events are listed by [obstacle](pgoutbox_relay::status::state::ObstacleStatus),
 //! which is a destination together with the reason why they wait for it. An obstacle is *catching
 //! up* once its destination accepts events again and its backlog is being delivered.
 //!

@@ -2,12 +2,12 @@
 //! The service runs it beside the relay, so that it also reports while the relay is a standby or is
 //! halted.
 
+use pgoutbox_postgres::backend::Postgres;
+use pgoutbox_postgres::monitor::{MonitoredRelay, SlotMonitor, SlotReport};
+use pgoutbox_relay::Relay;
 use tokio::sync::watch;
 
 use super::backend::AnyBackend;
-use crate::postgres::backend::Postgres;
-use crate::postgres::monitor::{MonitoredRelay, SlotMonitor, SlotReport};
-use crate::relay::Relay;
 
 /// A running monitor, which stops when it is dropped.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Monitor {
                 let (sender, reports) = watch::channel(SlotReport::default());
                 let mut task = tokio::task::JoinSet::new();
                 let publish = move |lag| sender.send_modify(|report| report.lag = lag);
-                task.spawn(crate::cassandra::monitor::run(
+                task.spawn(pgoutbox_cassandra::monitor::run(
                     cassandra.config.clone(),
                     relay.config.monitor.interval,
                     relay.lasting.instances.clone(),

@@ -17,10 +17,24 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_admin::validate;
+use pgoutbox_config::{
+    Config, ConfigFile, FLEET_FILE, Secret, SourceMode, WatchedFile, require_free_stream,
+};
+use pgoutbox_net::otlp::SpanExport;
+use pgoutbox_primitives::advice::{INIT, WAIT};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{error, info, warn};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::instances::StoredToken;
+use pgoutbox_relay::status::journal::Tone;
+use pgoutbox_relay::{LastingState, Options, Relay, StopRequest, StopSignal};
+use pgoutbox_sinks::start_sink;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
-use tracing::{error, info, warn};
 
 use super::alert::Alerts;
 use super::backend::AnyBackend;
@@ -31,18 +45,6 @@ use super::monitor::Monitor;
 use super::signals::{ControlReceiver, ControlRequest};
 use super::status::{FailingReceivers, ProblemTracker, ReloadCause, Reloads, Status};
 use super::{instance_entry, standby_schemas};
-use crate::admin::validate;
-use crate::config::{
-    Config, ConfigFile, FLEET_FILE, Secret, SourceMode, WatchedFile, require_free_stream,
-};
-use crate::net::otlp::SpanExport;
-use crate::primitives::advice::{INIT, WAIT};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::instances::StoredToken;
-use crate::relay::status::journal::Tone;
-use crate::relay::{LastingState, Options, Relay, StopRequest, StopSignal};
 
 /// How often to check the files that the configuration references, such as secrets, for changes.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -97,6 +99,7 @@ impl Service {
     /// Starts the monitor, the alerts and the HTTP endpoint before `relay` runs, so that a halt at
     /// startup is reported too. `listener` is the endpoint's socket, if the caller has already
     /// bound one.
+    #[boxed]
     pub async fn start(
         relay: &Relay<AnyBackend>,
         listener: Option<TcpListener>,
@@ -132,12 +135,13 @@ impl Service {
         relay: Relay<AnyBackend>,
         control_requests: ControlReceiver,
     ) -> Result<(), Failure> {
-        let outcome = Box::pin(self.run_relays(relay, control_requests)).await;
+        let outcome = self.run_relays(relay, control_requests).await;
         // Tell the other instances that this process is about to exit.
         self.monitor.leave_instances().await;
         outcome
     }
 
+    #[boxed(?Send)]
     async fn run_relays(
         &mut self,
         mut relay: Relay<AnyBackend>,
@@ -458,7 +462,7 @@ async fn prepare_relay(
     let certificate = load_certificate(&config)?;
     let backend = AnyBackend::new(&config, &lasting)?;
     let options = Options { is_reload: true, ..Options::default() };
-    let mut next = Relay::new(config, backend, lasting, options)?;
+    let mut next = Relay::new(config, backend, start_sink, lasting, options)?;
     next.check_reload(running).await?;
 
     let listener = match next.config.http_listen {

@@ -1,12 +1,11 @@
 //! Turns Unix signals into requests to stop or reload the relay, which the service receives on a
 //! channel. A second stop signal ends the process without draining.
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::stderr;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tracing::{info, warn};
-
-use crate::primitives::failure::Failure;
-use crate::primitives::stderr;
 
 /// The capacity of the request channel. While it is full, reload requests are dropped, because a
 /// queued reload will read the same file.

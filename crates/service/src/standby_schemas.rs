@@ -5,14 +5,13 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, RouteConfig};
+use pgoutbox_net::registry::{self, LoadedSchemas};
+use pgoutbox_primitives::log::{debug, info, warn};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_relay::status::state::RelayStatus;
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, info, warn};
-
-use crate::config::{Config, RouteConfig};
-use crate::net::registry::{self, LoadedSchemas};
-use crate::primitives::sabotage;
-use crate::relay::status::state::RelayStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 

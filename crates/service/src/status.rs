@@ -56,24 +56,6 @@ mod audience;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-
-use super::certificate::ServerCertificate;
-use crate::config::{Config, Secret};
-use crate::postgres::monitor::SlotReport;
-use crate::postgres::store::extra_row::forwarding::RequestForwarder;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::metrics::{Metrics, UpkeepFailure};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::RequestSender;
-use crate::relay::instances::{Fitness, InstanceChannel, InstanceEntry, UnsharedFault};
-use crate::relay::ownership::Ownership;
-use crate::relay::status::journal::Journal;
-use crate::relay::status::liveness::Liveness;
-use crate::relay::status::state::{RelayStatus, State};
-
-pub use crate::relay::status::journal::Tone;
 pub use alert_status::{AlertStatus, FailingReceiver, FailingReceivers, FiringAlert};
 pub use attention::{Attention, Consequence, MAX_LISTED_GAPS, Section, list_attention};
 pub use audience::Audience;
@@ -83,10 +65,27 @@ pub use headline::{Headline, WalUsage};
 pub use instances::{ActiveStatus, InstanceStatus};
 pub use line::StatusLine;
 pub use lines::{ShortView, shard_set_lines, short_status_lines, slot_summary, status_lines};
+use pgoutbox_config::{Config, Secret};
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_postgres_store::extra_row::forwarding::RequestForwarder;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::metrics::{Metrics, UpkeepFailure};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::RequestSender;
+use pgoutbox_relay::instances::{Fitness, InstanceChannel, InstanceEntry, UnsharedFault};
+use pgoutbox_relay::ownership::Ownership;
+use pgoutbox_relay::status::journal::Journal;
+pub use pgoutbox_relay::status::journal::Tone;
+use pgoutbox_relay::status::liveness::Liveness;
+use pgoutbox_relay::status::state::{RelayStatus, State};
 pub use problem::{Problem, ProblemKind, ProblemTracker};
 pub use readings::{History, Moment, Readings};
 pub use reload::{ReloadAccepted, ReloadCause, ReloadOutcome, ReloadReport, ReloadStatus, Reloads};
+use serde::{Deserialize, Serialize};
 pub use source::SourceIdentity;
+use tokio::sync::watch;
+
+use super::certificate::ServerCertificate;
 
 /// The fields of `/status` that a Cassandra relay omits.
 const POSTGRES_FIELDS: [&str; 5] =
@@ -311,7 +310,7 @@ pub struct StatusSnapshot {
     pub attention: Vec<Attention>,
     /// The alerts that are firing.
     pub alerts: Vec<AlertStatus>,
-    /// The [fingerprint](crate::relay::instances::StoredToken::fingerprint) of the relay's
+    /// The [fingerprint](pgoutbox_relay::instances::StoredToken::fingerprint) of the relay's
     /// database. It is empty until the relay has read its token, and `None` without stored state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database_fingerprint: Option<String>,
@@ -471,11 +470,12 @@ fn oldest_unsettled_seconds(relay: &RelayStatus, now: Timestamp) -> Option<f64> 
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_postgres::monitor::SlotStatistics;
+    use pgoutbox_primitives::lsn::Lsn;
+    use pgoutbox_relay::status::state::{BlockedDestination, SinkStatus, State};
+    use pgoutbox_report::lag::LagReport;
+
     use super::*;
-    use crate::postgres::monitor::SlotStatistics;
-    use crate::primitives::lsn::Lsn;
-    use crate::relay::status::state::{BlockedDestination, SinkStatus, State};
-    use crate::report::lag::LagReport;
 
     /// Returns a relay that is 500 bytes of WAL behind, and whose oldest unsettled event was
     /// committed 10 s after the Unix epoch.

@@ -24,10 +24,13 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use pgoutbox_net::http_client::LoopbackClient;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{error, info, warn};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use tracing::{error, info, warn};
 
 use self::child::{ChildEvent, ChildProcess};
 use self::directory::{DirectoryScan, FleetFile, RelayText};
@@ -36,14 +39,13 @@ use super::alert::FleetAlerts;
 use super::fleet_status::{FleetHandle, FleetRequest, FleetView, MemberView, ScanStatus};
 use super::http::{self, fleet::FleetServer};
 use super::signals::{self, ControlReceiver, ControlRequest, SecondStop};
-use crate::net::http_client::LoopbackClient;
-use crate::primitives::failure::Failure;
 
 /// The capacity of the channels to the driver. A sender waits while its channel is full.
 const CHANNEL_CAPACITY: usize = 64;
 
 /// Runs the relays in `directory`, which is absolute, until a stop is requested. With `watches`,
 /// changes of the files are applied without a reload.
+#[boxed]
 pub async fn run(directory: PathBuf, watches: bool) -> Result<(), Failure> {
     let scan = DirectoryScan::read(&directory, /* running */ None);
     let DirectoryScan { fleet_file, files, memory_warning } =

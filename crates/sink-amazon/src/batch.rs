@@ -6,13 +6,13 @@
 //! concurrently.
 
 use futures_util::future::join_all;
+use pgoutbox_config::AmazonService;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 
 use super::client::{AmazonClient, MIN_SIZE_LIMIT_BYTES, SendResult};
 use super::error::{ErrorCause, too_large};
 use super::message::Message;
 use super::transport::Attempt;
-use crate::config::AmazonService;
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// Returns a result for each of the `messages`, in their order.
 pub(super) async fn send(

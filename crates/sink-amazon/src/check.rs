@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::{AmazonConfig, AmazonService};
+use pgoutbox_primitives::failure::{Failure, FailureScope};
+use pgoutbox_sink::{Mailbox, SinkUpdate, TestStartDetails};
+
 use super::client::AmazonClient;
 use super::error::{is_access_denied, is_missing};
-use crate::config::{AmazonConfig, AmazonService};
-use crate::primitives::failure::{Failure, FailureScope};
-use crate::sink::{Mailbox, SinkUpdate, TestStartDetails};
 
 /// Inspects the destinations in `names`: the routes' queue or topic names without placeholders. If
 /// one fails, an update in `mailbox` names it.

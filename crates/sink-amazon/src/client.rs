@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::{AmazonConfig, AmazonService};
+use pgoutbox_net::aws::{CredentialCache, EndpointSettings};
+use pgoutbox_primitives::failure::Failure;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -18,9 +21,6 @@ use super::region::topic_arn;
 use super::response::{self, BatchResponse, EntryStatus};
 use super::transport::{Attempt, SignedTransport};
 use super::{sns, sqs};
-use crate::config::{AmazonConfig, AmazonService};
-use crate::net::aws::{CredentialCache, EndpointSettings};
-use crate::primitives::failure::Failure;
 
 /// The size limit of a topic that has no `MaximumMessageSize`. It applies to a message, and to a
 /// whole batch.

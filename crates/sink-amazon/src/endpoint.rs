@@ -2,11 +2,11 @@
 //! AWS environment names, or else the region's public endpoint.
 
 use hyper::Uri;
+use pgoutbox_config::{AmazonConfig, http_address};
+use pgoutbox_net::aws::{ConfiguredUrl, EndpointSettings};
+use pgoutbox_primitives::failure::Failure;
 
 use super::region::public_endpoint;
-use crate::config::{AmazonConfig, http_address};
-use crate::net::aws::{ConfiguredUrl, EndpointSettings};
-use crate::primitives::failure::Failure;
 
 #[derive(Debug)]
 pub(super) struct Endpoint {

@@ -4,8 +4,8 @@
 //! An event is poison only if the code proves that it is at fault, because a route with `refused:
 //! drop` then discards it.
 
-use crate::config::{AmazonConfig, AmazonService};
-use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
+use pgoutbox_config::{AmazonConfig, AmazonService};
+use pgoutbox_primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ErrorCause {

@@ -34,16 +34,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pgoutbox_config::{AmazonConfig, BodyEncoding};
+use pgoutbox_net::aws::{CredentialCache, EndpointSettings};
+use pgoutbox_primitives::failure::{Failure, FailureKind, FailureScope};
+use pgoutbox_primitives::log;
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::request::{BatchEntry, Connection, Connector, Reply, RequestSink, SinkContext};
+use pgoutbox_sink::{Mailbox, TestStartDetails};
 
 use self::client::{AmazonClient, DEFAULT_TOPIC_LIMIT_BYTES, SendResult};
 use self::error::ErrorCause;
 use self::message::Message;
-use super::request::{BatchEntry, Connection, Connector, Reply, RequestSink, SinkContext};
-use super::{Mailbox, TestStartDetails};
-use crate::config::{AmazonConfig, BodyEncoding};
-use crate::net::aws::{CredentialCache, EndpointSettings};
-use crate::primitives::failure::{Failure, FailureKind, FailureScope};
-use crate::routing::RoutedEvent;
 
 /// The bytes that a header adds to a message besides its name and value: its attribute's type, or
 /// the JSON syntax if several headers share one attribute.
@@ -51,7 +52,7 @@ const ATTRIBUTE_OVERHEAD_BYTES: usize = 32;
 
 /// Starts the sink. `destinations` are the queues or topics with fixed names, which a test start
 /// inspects.
-pub(super) async fn start(
+pub async fn start(
     config: &AmazonConfig,
     destinations: Vec<String>,
     context: SinkContext<'_>,
@@ -132,11 +133,11 @@ impl Connector for AmazonConnector {
 fn log_endpoint(client: &AmazonClient) {
     let service = client.config.service.key();
     if let Some(note) = client.endpoint.note() {
-        tracing::info!(service, detail = %note, "the AWS environment selects the endpoint");
+        log::info!(service, detail = %note, "the AWS environment selects the endpoint");
     }
     if let Some(warning) = client.endpoint.warning() {
         let fix = warning.known_fix().unwrap_or_default();
-        tracing::warn!(service, error = %warning, fix, "the AWS profile is ignored");
+        log::warn!(service, error = %warning, fix, "the AWS profile is ignored");
     }
 }
 
@@ -217,9 +218,10 @@ fn missing_reply() -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::AmazonService;
+
     use super::error::Operation;
     use super::*;
-    use crate::config::AmazonService;
 
     #[test]
     fn a_throttled_lookup_of_credentials_is_not_the_quota_of_the_sink() {

@@ -12,11 +12,10 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pgoutbox_config::{AmazonConfig, BodyEncoding};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_routing::RoutedEvent;
 use ring::digest::{SHA256, digest};
-
-use crate::config::{AmazonConfig, BodyEncoding};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::routing::RoutedEvent;
 
 /// The highest size limit that a queue or topic can have.
 pub(super) const MAX_MESSAGE_BYTES: usize = 1024 * 1024;

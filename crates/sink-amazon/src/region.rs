@@ -1,7 +1,7 @@
 //! Derives endpoints and ARNs from a region's *AWS partition*, which is a set of regions with its
 //! own domains.
 
-use crate::net::aws::EndpointSettings;
+use pgoutbox_net::aws::EndpointSettings;
 
 const GOVCLOUD: &str = "aws-us-gov";
 

@@ -1,11 +1,11 @@
 //! Builds the JSON bodies of requests to SQS.
 
 use bytes::Bytes;
+use pgoutbox_primitives::failure::Failure;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
 use super::message::{Attribute, DataType, Message};
-use crate::primitives::failure::Failure;
 
 /// An estimate of what the syntax and the IDs add to each message, for sizing the buffer.
 const ENTRY_OVERHEAD_BYTES: usize = 512;

@@ -14,17 +14,17 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Response, StatusCode};
+use pgoutbox_config::{AmazonService, TlsFiles};
+use pgoutbox_net::aws::{CredentialCache, Signer};
+use pgoutbox_net::http_client::{RenewedPool, root_cause_message};
+use pgoutbox_net::tls;
+use pgoutbox_primitives::failure::{Failure, FailureScope};
+use pgoutbox_sink_http::{CONNECT_FIX, cannot_connect, open_pool};
 use reqwest::{Body, Url};
 use tokio::time::{Instant, timeout};
 
 use super::error::{ErrorCause, Operation};
 use super::response;
-use crate::config::{AmazonService, TlsFiles};
-use crate::net::aws::{CredentialCache, Signer};
-use crate::net::http_client::{RenewedPool, root_cause_message};
-use crate::net::tls;
-use crate::primitives::failure::{Failure, FailureScope};
-use crate::sink::http::{CONNECT_FIX, cannot_connect, open_pool};
 
 /// How much larger than its request a response may be. An error can quote the request, and the
 /// attributes of a queue or topic include its access policy.

@@ -4,6 +4,14 @@
 use std::time::Duration;
 
 use hyper_util::client::proxy::matcher::Matcher;
+use pgoutbox_config::{EndpointConfig, HttpSinkConfig, TlsFiles, http_address};
+use pgoutbox_net::http_client::{
+    RenewedPool, USER_AGENT, is_localhost, proxy_for, root_cause_message,
+};
+use pgoutbox_net::tls;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::request::Connector;
 use reqwest::Client;
 use reqwest::redirect::Policy;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,20 +19,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::HttpConnection;
-use crate::config::{EndpointConfig, HttpSinkConfig, TlsFiles, http_address};
-use crate::net::http_client::{
-    RenewedPool, USER_AGENT, is_localhost, proxy_for, root_cause_message,
-};
-use crate::net::tls;
-use crate::primitives::failure::Failure;
-use crate::sink::request::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a TLS alert after the handshake. With TLS 1.3, a server rejects a client
 /// certificate only then.
 const ALERT_TIMEOUT: Duration = Duration::from_millis(200);
-pub(in crate::sink) const CONNECT_FIX: &str =
-    "check the sink's `url`, and that the receiver is running";
+pub const CONNECT_FIX: &str = "check the sink's `url`, and that the receiver is running";
 
 pub(super) struct HttpConnector(pub HttpSinkConfig);
 
@@ -47,10 +47,8 @@ impl Connector for HttpConnector {
 
 /// Tests that the origin `address` can be reached, and builds a client for it that follows no
 /// redirects.
-pub(in crate::sink) async fn open_pool(
-    address: &str,
-    tls_settings: &TlsFiles,
-) -> Result<RenewedPool, Failure> {
+#[boxed]
+pub async fn open_pool(address: &str, tls_settings: &TlsFiles) -> Result<RenewedPool, Failure> {
     let is_https = !address.starts_with("http:");
     let tls = tls::http_client_config(tls_settings, is_https)?;
 
@@ -139,7 +137,7 @@ async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result
         .fix("check the proxy's rules and login, or add the receiver's host to `NO_PROXY`"))
 }
 
-pub(in crate::sink) fn cannot_connect(address: &str, reason: &str) -> Failure {
+pub fn cannot_connect(address: &str, reason: &str) -> Failure {
     Failure::transient(format!("cannot connect to `{address}`: {reason}"))
         .code("connect")
         .fix(CONNECT_FIX)

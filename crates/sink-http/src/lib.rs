@@ -15,17 +15,16 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt, Limited};
 use hyper::Response;
+use pgoutbox_config::HttpSinkConfig;
+use pgoutbox_net::http_client::{RenewedPool, root_cause_message};
+use pgoutbox_net::tls;
+use pgoutbox_primitives::failure::{Failure, FailureScope};
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::request::{Connection, Reply, RequestSink, SinkContext};
 use reqwest::Body;
 use tokio::time::timeout;
 
-#[cfg(feature = "aws")]
-pub(super) use self::connect::{CONNECT_FIX, cannot_connect, open_pool};
-use super::request::{Connection, Reply, RequestSink, SinkContext};
-use crate::config::HttpSinkConfig;
-use crate::net::http_client::{RenewedPool, root_cause_message};
-use crate::net::tls;
-use crate::primitives::failure::{Failure, FailureScope};
-use crate::routing::RoutedEvent;
+pub use self::connect::{CONNECT_FIX, cannot_connect, open_pool};
 
 /// The most of a response body that is read. A body is read only so that the connection can be
 /// reused, and a larger one closes the connection.
@@ -33,7 +32,7 @@ const MAX_RESPONSE_BODY_BYTES: usize = 64 << 10;
 /// How long to wait for a response body before the connection is closed instead.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn start(
+pub async fn start(
     config: &HttpSinkConfig,
     context: SinkContext<'_>,
 ) -> Result<RequestSink, Failure> {

@@ -4,15 +4,14 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use pgoutbox_config::{Credentials, HttpSinkConfig};
+use pgoutbox_net::http_client::join_url;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{ContentKind, RoutedEvent};
+use pgoutbox_sink::request::invalid_header;
 use reqwest::{Client, RequestBuilder};
 use ring::hmac;
-
-use crate::config::{Credentials, HttpSinkConfig};
-use crate::net::http_client::join_url;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::{ContentKind, RoutedEvent};
-use crate::sink::request::invalid_header;
 
 /// Builds the `POST` for an event. Its destination is a path, which is appended to the sink's URL.
 pub(super) fn request(

@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use hyper::Response;
-
-use crate::net::http_client::retry_after;
-use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
-use crate::sink::request::Reply;
+use pgoutbox_net::http_client::retry_after;
+use pgoutbox_primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
+use pgoutbox_sink::request::Reply;
 
 /// The longest delay that a `Retry-After` header can impose.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);

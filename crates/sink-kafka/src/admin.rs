@@ -5,6 +5,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use rdkafka::ClientContext;
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
 use rdkafka::client::Client as NativeClient;
@@ -16,7 +18,6 @@ use tokio::runtime::Handle;
 
 use super::error;
 use super::settings::TopicSettings;
-use crate::primitives::failure::Failure;
 
 /// The timeout of one metadata or admin request.
 pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -211,7 +212,7 @@ impl Admin {
     pub(super) fn topic_settings(&self, topic: &str) -> TopicSettings {
         let found = self.settings(&[ResourceSpecifier::Topic(topic)]);
         let found = found.inspect_err(|error| {
-            tracing::debug!(topic, %error, "cannot read the topic's configuration");
+            log::debug!(topic, %error, "cannot read the topic's configuration");
         });
         found.ok().and_then(|mut found| found.pop()).unwrap_or_default()
     }

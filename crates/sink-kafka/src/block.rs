@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::primitives::failure::Failure;
-use crate::sink::SinkUpdate;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::SinkUpdate;
 
 /// The condition that ends a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::Lane;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::failures::FailedDelivery;
 use super::pipelining::RecordSummary;
 use super::retention::RecordTime;
-use crate::routing::RoutedEvent;
-use crate::sink::Lane;
 
 /// An event that waits for its partition's next batch.
 pub(super) struct BufferedRecord {

@@ -10,6 +10,9 @@ use std::io;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::{CreateTopics, KafkaConfig};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use rdkafka::admin::ResourceSpecifier;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::Consumer as _;
@@ -23,15 +26,12 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 use super::admin::{Admin, ClusterDefaults, QuietContext, Reader, TopicLookup, look_up_topic};
+pub use super::error::ErrorContext;
 use super::fetch::{self, FetchStart, Fetched, Fetcher};
 use super::settings::TopicSettings;
+pub use super::settings::number;
 use super::token::{self, Token};
 use super::{error, properties};
-use crate::config::{CreateTopics, KafkaConfig};
-use crate::primitives::failure::Failure;
-
-pub use super::error::ErrorContext;
-pub use super::settings::number;
 
 /// How long it may take to discover the brokers, and then to connect to each.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +101,7 @@ pub struct FoundTopic {
 /// # Errors
 ///
 /// Fails if a property is invalid, or no login token can be obtained.
+#[boxed]
 pub async fn test_brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker>, Failure> {
     let forbid_auto_creation = true;
     let properties = properties::client(config, client_id, forbid_auto_creation);
@@ -123,6 +124,7 @@ pub async fn test_brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<B
 /// # Errors
 ///
 /// Fails if a property is invalid, no login token can be obtained, or no broker answers.
+#[boxed]
 pub async fn describe_cluster(
     config: &KafkaConfig,
     client_id: &str,
@@ -153,6 +155,7 @@ pub async fn describe_cluster(
 ///
 /// Fails if a property is invalid, no login token can be obtained, or a fetch gets no answer or
 /// fails for another reason.
+#[boxed]
 pub async fn topics_without_read_access(
     config: &KafkaConfig,
     client_id: &str,

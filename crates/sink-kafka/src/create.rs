@@ -5,6 +5,9 @@
 //! relay creates the topic first, that counts as a success. Without the setting, the sink triggers
 //! auto-creation with a lookup through an admin client, because its producers never trigger it.
 
+use pgoutbox_config::CreateTopics;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -13,8 +16,6 @@ use super::error::{self, ErrorContext};
 use super::safe_settings;
 use super::settings::TopicSettings;
 use super::shared::Shared;
-use crate::config::CreateTopics;
-use crate::primitives::failure::Failure;
 
 /// As a partition count, this selects the cluster's default.
 const DEFAULT_PARTITIONS: i32 = -1;
@@ -140,7 +141,7 @@ impl Admin {
         // Managed services cap or forbid some settings. The relay's additions must not make the
         // creation fail, so a rejected request is repeated with only the acceptable ones.
         if is_rejection(answer) && !added.is_empty() {
-            tracing::debug!(topic, "the brokers refused the topic; retrying with fewer settings");
+            log::debug!(topic, "the brokers refused the topic; retrying with fewer settings");
             added.retain(|setting| !is_rejection(validate_alone(setting)));
             answer = send(&[settings.as_slice(), &added].concat(), validate_only);
         }
@@ -148,7 +149,7 @@ impl Admin {
         match answer {
             Ok(()) => {
                 if !validate_only {
-                    tracing::info!(topic, replicas, "created the topic");
+                    log::info!(topic, replicas, "created the topic");
                 }
                 Ok(true)
             }

@@ -11,8 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_sink::SinkUpdate;
 use tokio::time::Instant;
-use tracing::info;
 
 use super::block::Until;
 use super::health::{ProducerHealth, Replacement};
@@ -23,8 +25,6 @@ use super::properties;
 use super::replacement::{REPLACEMENT_BACKOFF, Replacer};
 use super::shared::Shared;
 use super::slow_path::SlowPaths;
-use crate::primitives::sabotage;
-use crate::sink::SinkUpdate;
 
 /// How long a resize waits for the old producers to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

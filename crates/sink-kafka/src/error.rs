@@ -3,14 +3,14 @@
 
 use std::borrow::Cow;
 
+use pgoutbox_config::{KafkaConfig, Secret, TokenSource, most_similar};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::shell;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use super::failures::FailedDelivery;
 use super::size::{EVENT_HUBS_MAX_REQUEST_BYTES, SizeLimit};
 use super::size_settings::raise_limits_argument;
-use crate::config::{KafkaConfig, Secret, TokenSource, most_similar};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::shell;
 
 const CHECK_PROTOCOL_FIX: &str = "if this persists, check the port and `security.protocol`";
 
@@ -525,9 +525,10 @@ fn suggests_protocol_mismatch(reason: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_sink::pasted::{AWKWARD_NAMES, run_fix_commands};
+    use pgoutbox_sink::{DeliveryId, Lane};
+
     use super::*;
-    use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
-    use crate::sink::{DeliveryId, Lane};
 
     /// An operator must be able to paste a fix into a shell, even if a name contains shell
     /// metacharacters, as `AWKWARD_NAMES` do.

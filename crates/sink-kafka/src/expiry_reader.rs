@@ -13,6 +13,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::sabotage;
 use rdkafka::admin::ResourceSpecifier;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use tokio::time::Instant;
@@ -23,8 +26,6 @@ use super::properties;
 use super::settings::{TopicSettings, number};
 use super::shared::Shared;
 use super::topic::Topics;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::sabotage;
 
 /// How often to read the settings, so that a lowered value or a new ACL needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -133,7 +134,7 @@ impl ExpiryReader {
         let known = shared.learn_producer_expiry(reading.shortest);
         if known == ProducerExpiry::Unknown && !self.has_logged_advice {
             self.has_logged_advice = true;
-            tracing::info!(
+            log::info!(
                 sink = %shared.name,
                 "sending one batch at a time per partition, which can lower throughput and add a round trip of latency, because no \
                  broker has revealed its `producer.id.expiration.ms`; to send several, grant the `DescribeConfigs` ACL on the \
@@ -155,7 +156,7 @@ impl ExpiryReader {
         let delay = self.next_backoff();
         let is_unknown = *shared.producer_expiry.lock() == ProducerExpiry::Unknown;
         if is_unknown && self.retries == RETRIES_BEFORE_WARNING {
-            tracing::warn!(
+            log::warn!(
                 sink = %shared.name,
                 "cannot read the cluster's metadata to learn its producer expiry; sending one batch at a time per partition until then"
             );
@@ -191,7 +192,7 @@ impl ExpiryReading {
                 }
                 Err(KafkaError::AdminOp(Code::UnsupportedFeature)) => ProducerExpiry::KAFKA_DEFAULT,
                 Err(error) => {
-                    tracing::debug!(%error, "cannot read the broker's configuration");
+                    log::debug!(%error, "cannot read the broker's configuration");
                     is_complete = false;
                     ProducerExpiry::Unknown
                 }
@@ -211,7 +212,7 @@ fn update_retention(admin: &Admin, topics: &Topics) {
         let all_settings = match admin.settings(&Vec::from_iter(resources)) {
             Ok(all_settings) => all_settings,
             Err(error) => {
-                tracing::debug!(%error, "cannot read the topics' configuration");
+                log::debug!(%error, "cannot read the topics' configuration");
                 return;
             }
         };

@@ -12,10 +12,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_sink::{DeliveryId, Lane};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::{partition, size};
-use crate::sink::{DeliveryId, Lane};
 
 /// The lower bound for the estimate of a size limit that cannot be read.
 const MIN_ESTIMATED_LIMIT_BYTES: u32 = 1024;

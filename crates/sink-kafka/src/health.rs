@@ -13,10 +13,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::sabotage;
+use pgoutbox_sink::Pace;
 use tokio::time::Instant;
-
-use crate::primitives::sabotage;
-use crate::sink::Pace;
 
 /// A partition is stalled once its oldest delivery has been in flight for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);

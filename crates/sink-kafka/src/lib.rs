@@ -13,8 +13,8 @@
 //!
 //! After a failure, no later event of the same lane is written, because a producer that has failed
 //! is never used again. The sink also waits until the relay has taken a rejection or an
-//! announcement from the [`Mailbox`](super::Mailbox), because later events could otherwise overtake
-//! earlier ones.
+//! announcement from the [`Mailbox`](pgoutbox_sink::Mailbox), because later events could otherwise
+//! overtake earlier ones.
 //!
 //! # Terms
 //!
@@ -100,7 +100,6 @@ mod failures;
 mod fetch;
 mod health;
 mod history;
-mod identity;
 mod inspector;
 pub mod log;
 mod loss_checker;
@@ -138,6 +137,8 @@ mod login;
 mod topic;
 mod tracker;
 mod usage;
+#[cfg(test)]
+mod patch_tests;
 
 use std::fmt;
 use std::sync::Arc;
@@ -147,13 +148,20 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{Destination, RoutedEvent};
+use pgoutbox_sink::ClusterIdentity;
+use pgoutbox_sink::{
+    Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Outcome, Recall, SessionNews, SinkClient,
+    SinkDiagnostics, SinkUpdate,
+};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::driver::ActivePool;
 use self::failures::FailedDelivery;
-pub use self::identity::ClusterIdentity;
 use self::outgoing::OutgoingRecord;
 pub use self::retention::{ORIGINAL_TIMESTAMP_HEADER, RecordTime};
 use self::shared::Shared;
@@ -163,13 +171,6 @@ use self::submission::RecordToSend;
 use self::tail_reader::TailReader;
 use self::tails::{IdHeaders, Offer};
 use self::topic::{Topic, TopicState, Topics};
-use super::{
-    Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Outcome, Recall, SessionNews, SinkClient,
-    SinkDiagnostics, SinkUpdate,
-};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::{Destination, RoutedEvent};
 
 /// The most requests that an idempotent producer has in flight on a connection.
 const MAX_IN_FLIGHT: usize = 5;

@@ -13,6 +13,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::KafkaConfig;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::ClusterIdentity;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -25,12 +29,9 @@ use tokio::time::Instant;
 pub use self::sample::{SampleRange, WholeRecord};
 use super::admin::QuietContext;
 use super::cluster::{ErrorContext, run_blocking};
-use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
 use super::tails::Record;
 use super::{ORIGINAL_TIMESTAMP_HEADER, error, fetch, partition, properties, retention};
-use crate::config::KafkaConfig;
-use crate::primitives::failure::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -107,6 +108,7 @@ impl TopicLogs {
     /// # Errors
     ///
     /// Fails if a property is invalid, no login token can be obtained, or no broker answers.
+    #[boxed]
     pub async fn connect(config: &KafkaConfig, client_id: &str) -> Result<Self, Failure> {
         let forbid_auto_creation = true;
         let mut properties = properties::client(config, client_id, forbid_auto_creation);
@@ -165,6 +167,7 @@ impl TopicLogs {
 
     /// Returns each partition's span from `since`, in milliseconds since the Unix epoch, to its
     /// high watermark. With `None`, the spans cover all remaining records.
+    #[boxed]
     pub async fn spans(
         &self,
         topic: &str,

@@ -8,6 +8,11 @@ use std::ffi::CString;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use pgoutbox_config::{KafkaConfig, PasswordSource, Secret};
+use pgoutbox_net::password;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use rdkafka::ClientContext;
 use rdkafka::bindings::{rd_kafka_error_destroy, rd_kafka_sasl_set_credentials};
 use rdkafka::client::Client;
@@ -16,10 +21,6 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::token::{self, Token};
-use crate::config::{KafkaConfig, PasswordSource, Secret};
-use crate::net::password;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
 
 /// The fraction of a token's lifetime after which it is renewed.
 const RENEWAL_LIFETIME_FRACTION: f64 = 0.75;
@@ -120,14 +121,14 @@ async fn renew_tokens(config: KafkaConfig, sink: String, newest: watch::Sender<L
             Ok(Some(token)) => {
                 failed_attempts = 0;
                 let lifetime = token.expires.duration_since(SystemTime::now()).unwrap_or_default();
-                tracing::debug!(%sink, seconds = lifetime.as_secs(), "obtained a new Kafka token");
+                log::debug!(%sink, seconds = lifetime.as_secs(), "obtained a new Kafka token");
                 newest
                     .send_replace(LatestLogin { login: Some(Login::Token(token)), failure: None });
                 lifetime.mul_f64(RENEWAL_LIFETIME_FRACTION).max(TOKEN_BACKOFF.first)
             }
             Err(failure) => {
                 let fix = failure.known_fix().unwrap_or_default();
-                tracing::warn!(%sink, %failure, fix, "cannot refresh the Kafka token; retrying");
+                log::warn!(%sink, %failure, fix, "cannot refresh the Kafka token; retrying");
                 newest.send_modify(|newest| newest.failure = Some(failure));
                 failed_attempts += 1;
                 TOKEN_BACKOFF.jittered_delay(failed_attempts - 1)
@@ -156,7 +157,7 @@ async fn watch_password_file(
         // use.
         let Ok(password) = password::look_up_async(&source, config_section).await else { continue };
         if last.as_ref() != Some(&password) {
-            tracing::info!(%sink, "the Kafka password changed; new connections will use it");
+            log::info!(%sink, "the Kafka password changed; new connections will use it");
             last = Some(password.clone());
             let login = Some(Login::Password { username: username.to_owned(), password });
             newest.send_replace(LatestLogin { login, failure: None });

@@ -1,5 +1,5 @@
 //! Supplies each topic's [history](super::history) with receipts and with the ends of its
-//! partitions, and [lists](crate::sink::losses) the topics that have lost records.
+//! partitions, and [lists](pgoutbox_sink::losses) the topics that have lost records.
 //!
 //! The ends are read periodically, because the sink hears nothing of an idle partition: a broker
 //! can return with a shorter log between two lookups, and a retired topic has no lookups. The
@@ -11,6 +11,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, mem, thread};
 
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::sabotage;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::KafkaError;
 use rdkafka::{Offset, TopicPartitionList};
@@ -22,7 +24,6 @@ use super::admin::{
 use super::error::client_creation_failed;
 use super::shared::Shared;
 use super::topic::{Topic, Topics};
-use crate::primitives::sabotage;
 
 /// The time between two readings of the partitions' ends.
 const READING_INTERVAL: Duration = Duration::from_secs(20);
@@ -133,7 +134,7 @@ fn check_ends(sink: &Weak<Shared>, faults: &mut Faults) -> Option<Duration> {
         // librdkafka refuses some properties for a consumer that it accepts for a producer.
         Err(error) => {
             if !faults.lacks_client {
-                tracing::warn!(
+                log::warn!(
                     sink = %name,
                     failure = %client_creation_failed(&error),
                     "the check for lost records cannot start, so a loss on an idle partition may \
@@ -151,7 +152,7 @@ fn check_ends(sink: &Weak<Shared>, faults: &mut Faults) -> Option<Duration> {
     let Some(ends) = read_ends(&client, &expectations) else {
         faults.unanswered_readings += 1;
         if faults.unanswered_readings == UNANSWERED_READINGS_TO_WARN {
-            tracing::warn!(
+            log::warn!(
                 sink = %name,
                 "an additional connection to Kafka gets no answer, so a loss of records on an idle \
                  partition may go unnoticed; check the brokers' connection limits and the credentials"
@@ -223,7 +224,7 @@ fn read_ends<'a>(
             match request_ends(client, partitions) {
                 Ok(found) => ends.extend(found),
                 Err(error) => {
-                    tracing::debug!(leader, %error, "cannot read the end offsets of partitions");
+                    log::debug!(leader, %error, "cannot read the end offsets of partitions");
                     break;
                 }
             }

@@ -4,6 +4,7 @@
 //! librdkafka-patch/README.md explains the patch. Delivery reports are the same with and without
 //! it.
 
+use pgoutbox_primitives::log;
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
 
@@ -40,7 +41,7 @@ pub(super) fn warn_if_unpatched(sink: &str) {
     }
     let fix = "build pgoutbox without rdkafka's features `dynamic-linking`, `static-linking` and \
                `cmake-build`, or set the sink's `merge_requests: false`";
-    tracing::warn!(
+    log::warn!(
         %sink,
         fix,
         "sending one request per partition, because this build lacks pgoutbox's patch to librdkafka"

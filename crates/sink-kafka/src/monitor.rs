@@ -49,13 +49,14 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::SinkUpdate;
+
 pub(super) use self::lookups::{RECHECK_INTERVAL, TopicAnswer};
 pub(super) use self::reachability::FailedLookup;
 use super::block::{Blocks, Until};
 use super::error::ErrorContext;
 use super::health::ProducerHealth;
-use crate::primitives::failure::Failure;
-use crate::sink::SinkUpdate;
 
 /// The monitor of all topics of one sink. The shell calls a method for each input, and then
 /// collects the results with `take_actions`.

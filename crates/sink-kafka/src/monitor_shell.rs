@@ -12,6 +12,9 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
+use pgoutbox_sink::SinkUpdate;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
@@ -28,8 +31,6 @@ use super::shared::Shared;
 use super::topic::Topic;
 use super::tracker::TopicAvailability;
 use super::usage::TopicUsage;
-use crate::primitives::failure::Failure;
-use crate::sink::SinkUpdate;
 
 /// How often a healthy topic is looked up, unless `topic.metadata.refresh.interval.ms` is set.
 const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -458,7 +459,7 @@ impl MonitorShell {
                 MonitorAction::MarkConnected => self.shared.mark_connected(),
                 MonitorAction::MarkDisconnected => self.shared.mailbox.set_connected(false),
                 MonitorAction::LogPartitionChange { topic, from, to } => {
-                    tracing::warn!(
+                    log::warn!(
                         sink = %self.shared.name, topic = %topic, from, to,
                         "partition count changed: keys move to other partitions"
                     );

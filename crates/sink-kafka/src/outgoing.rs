@@ -1,6 +1,8 @@
 //! Defines the record that the sink writes for an event. Sending it, predicting its size and
 //! recognizing it in a partition all start from here, so that they cannot disagree.
 
+use pgoutbox_routing::{Headers, RoutedEvent};
+use pgoutbox_sink::DeliveryId;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::BaseRecord;
@@ -8,8 +10,6 @@ use rdkafka::producer::BaseRecord;
 use super::producer::Producer;
 use super::retention::RecordTime;
 use super::{error, size};
-use crate::routing::{Headers, RoutedEvent};
-use crate::sink::DeliveryId;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OutgoingRecord<'a> {

@@ -8,7 +8,7 @@
 //! A lane's upper 32 bits are the topic's index in the sink's list of topics, and its lower 32 bits
 //! are the partition.
 
-use crate::sink::Lane;
+use pgoutbox_sink::Lane;
 
 /// The placeholder for the partition number while a topic's partition count is unknown.
 const UNKNOWN_PARTITION: u32 = u32::MAX;

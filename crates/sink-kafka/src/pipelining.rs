@@ -25,10 +25,10 @@ mod expiry;
 use std::collections::{BTreeSet, VecDeque};
 
 use foldhash::HashMap;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_sink::{DeliveryId, Lane};
 
 pub use self::expiry::ProducerExpiry;
-use crate::primitives::sabotage::{self, Fault};
-use crate::sink::{DeliveryId, Lane};
 
 /// The offset that a broker answers with if it does not know the real one.
 pub(super) const UNKNOWN_OFFSET: i64 = -1;

@@ -22,7 +22,7 @@
 //! A partition changes its producer only together with all others, and with nothing in flight. The
 //! reason is that Kafka accepts any sequence number from a producer that it does not know yet. To
 //! keep the partition's order, a new producer therefore needs a [slow
-//! start](crate::sink::LaneLimit::SlowStart). The sink can request one only with
+//! start](pgoutbox_sink::LaneLimit::SlowStart). The sink can request one only with
 //! `SinkUpdate::Reset`, which applies to all partitions, and makes the relay send every
 //! unacknowledged event again.
 //!
@@ -37,13 +37,13 @@ mod tests;
 use std::mem;
 use std::time::Duration;
 
+use pgoutbox_sink::{Lane, Mailbox, Pace, Recall};
 use tokio::time::Instant;
 
 use self::assignment::Assignment;
 use self::scaling::Scaling;
 pub(super) use self::scaling::{ClusterState, STATISTICS_INTERVAL};
 use super::health::Replacement;
-use crate::sink::{Lane, Mailbox, Pace, Recall};
 
 /// The normal interval between polls of the producers. It lets the driver and the relay wake once
 /// for many acknowledgements.

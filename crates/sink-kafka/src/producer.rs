@@ -13,6 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_sink::{DeliveryId, Lane, Outcome, RecordOffset, SinkUpdate};
 use rdkafka::ClientContext;
 use rdkafka::bindings::{rd_kafka_message_status, rd_kafka_msg_status_t};
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
@@ -29,10 +33,6 @@ use super::pipelining::{PartitionPipelines, ReportVerdict, UNKNOWN_OFFSET};
 use super::shared::Shared;
 use super::statistics::{self, BrokerStatistics};
 use super::{error, failures, merging, partition, size, sockets};
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::sabotage::{self, Fault};
-use crate::sink::{DeliveryId, Lane, Outcome, RecordOffset, SinkUpdate};
 
 /// The minimum time between two log lines of one facility, because librdkafka repeats its messages
 /// endlessly.

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::{Lane, Pace};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{Producer as _, PurgeConfig};
 use tokio::time::Instant;
@@ -19,8 +21,6 @@ use super::producer::{self, Deliveries, Producer};
 use super::shared::Shared;
 use super::slow_path::{Connection, Totals};
 use super::{properties, sockets};
-use crate::primitives::failure::Failure;
-use crate::sink::{Lane, Pace};
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -8,12 +8,12 @@ use std::env;
 use std::str::FromStr;
 use std::time::Duration;
 
+use pgoutbox_config::KafkaConfig;
+use pgoutbox_sink::ClusterIdentity;
+use pgoutbox_sink::Pace;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 
-use super::identity::ClusterIdentity;
 use super::pool::STATISTICS_INTERVAL;
-use crate::config::KafkaConfig;
-use crate::sink::Pace;
 
 /// librdkafka's default for `batch.size`.
 const DEFAULT_BATCH_BYTES: u32 = 1_000_000;
@@ -220,10 +220,11 @@ pub(super) fn number<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T>
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::{Config, Secret, SinkConfig};
+    use pgoutbox_primitives::failure::FailureClass;
+
     use super::*;
-    use crate::config::{Config, Secret, SinkConfig};
-    use crate::primitives::failure::FailureClass;
-    use crate::sink::kafka::error;
+    use crate::error;
 
     /// A window or event size for tests that do not depend on it.
     const ANY_BYTES: usize = 1;

@@ -14,6 +14,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::FailureClass;
+use pgoutbox_primitives::log;
+use pgoutbox_sink::{Outcome, SinkUpdate};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
@@ -30,9 +34,6 @@ use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
 use super::time::TimestampLimit;
 use super::topic::Topic;
 use super::tracker::TopicAvailability;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::FailureClass;
-use crate::sink::{Outcome, SinkUpdate};
 
 /// After this many rejections in a row, other than for size, the topic is at fault and not its
 /// events.
@@ -96,7 +97,7 @@ impl Replacer<'_> {
         let circumstances = Circumstances { merges_requests, may_lack_reports, is_backpressure };
         let diagnosis = Diagnosis::of(&failures, circumstances);
 
-        tracing::info!(
+        log::info!(
             sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
             culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
             unexplained = ?diagnosis.unexplained,
@@ -194,7 +195,7 @@ impl Replacer<'_> {
             topic.lock().size_limit.configured().is_some_and(|limit| limit < batch_size)
         });
         if !is_limit_known && let Some(bytes) = diagnosis.estimate_size_limit(batch_size) {
-            tracing::info!(
+            log::info!(
                 sink = %self.shared.name, bytes,
                 "lowering the batch size, because a request was rejected as too large"
             );

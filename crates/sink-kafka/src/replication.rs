@@ -6,11 +6,11 @@
 //! The factor does not follow from the number of running brokers, because a topic that is created
 //! during a restart would then lack replicas for good.
 
+use pgoutbox_config::CreateTopics;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::admin::{Admin, ClusterDefaults};
 use super::settings::number;
-use crate::config::CreateTopics;
 
 /// Kafka's default for `offsets.topic.replication.factor`.
 const DEFAULT_OFFSETS_REPLICAS: i32 = 3;

@@ -12,8 +12,9 @@
 use std::io::{Cursor, Write as _};
 use std::time::Duration;
 
+use pgoutbox_routing::RoutedEvent;
+
 use super::settings::{TopicSettings, number};
-use crate::routing::RoutedEvent;
 
 /// The header in which a late event's record has the timestamp that the send time has replaced, as
 /// a decimal number.

@@ -5,9 +5,10 @@
 //! acknowledge a write. A setting in `create_topics.config` always wins, and a broker default that
 //! is already safe is left alone.
 
+use pgoutbox_config::CreateTopics;
+
 use super::settings::{TopicSettings, number};
 use super::size_settings::{MAX_MESSAGE_BYTES, required_size_limit};
-use crate::config::CreateTopics;
 
 const MIN_IN_SYNC_REPLICAS: &str = "min.insync.replicas";
 

@@ -10,6 +10,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::CreateTopics;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_sink::ClusterIdentity;
+use pgoutbox_sink::{Mailbox, ReceiptedRecord, TopicLosses};
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext as _};
@@ -21,16 +27,11 @@ use tokio::time::Instant;
 use super::admin::{Admin, QuietContext, Reader};
 use super::error::ErrorContext;
 use super::failures::Suspects;
-use super::identity::ClusterIdentity;
 use super::login::LoginRenewal;
 use super::pipelining::ProducerExpiry;
 use super::sleepers::Sleepers;
 use super::throttle::ThrottleTimes;
 use super::topic::{Topic, Topics};
-use crate::config::CreateTopics;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::metrics::SinkMetrics;
-use crate::sink::{Mailbox, ReceiptedRecord, TopicLosses};
 
 /// How long a connection error is used to explain a stall or a timeout.
 const CLIENT_FAILURE_MAX_AGE: Duration = Duration::from_secs(60);
@@ -147,7 +148,7 @@ impl Shared {
         let mut known = self.producer_expiry.lock();
         let merged = known.merge(learned);
         if merged != *known && !merged.allows_pipelining() {
-            tracing::info!(
+            log::info!(
                 sink = %self.name,
                 "sending one batch at a time per partition, because the brokers may forget an active producer"
             );

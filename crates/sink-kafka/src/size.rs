@@ -238,7 +238,7 @@ impl SizeLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sink::kafka::size_settings::SEGMENT_BYTES;
+    use crate::size_settings::SEGMENT_BYTES;
 
     const COMPRESSED: bool = true;
     const UNCOMPRESSED: bool = false;

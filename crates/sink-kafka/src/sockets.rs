@@ -9,6 +9,7 @@ use std::net::Shutdown;
 use std::os::fd::{AsRawFd as _, RawFd};
 
 use parking_lot::Mutex;
+use pgoutbox_net::linger::discard_on_close;
 use rdkafka::bindings::{
     rd_kafka_brokers_add, rd_kafka_conf, rd_kafka_conf_set_closesocket_cb,
     rd_kafka_conf_set_socket_cb, rd_kafka_opaque,
@@ -16,8 +17,6 @@ use rdkafka::bindings::{
 use rdkafka::client::Client;
 use rdkafka::{ClientConfig, ClientContext};
 use socket2::Socket;
-
-use crate::net::linger::discard_on_close;
 
 /// The open sockets of all producers.
 static SOCKETS: Mutex<BTreeMap<RawFd, ClientSocket>> = Mutex::new(BTreeMap::new());

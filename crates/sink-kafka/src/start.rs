@@ -12,6 +12,10 @@ use std::time::Duration;
 use std::{io, thread};
 
 use parking_lot::Mutex;
+use pgoutbox_config::{CreateTopics, KafkaConfig};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_sink::{BrokerWait, Mailbox, Pace, SinkUpdate, TopicLosses};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 use tokio::runtime::Handle;
@@ -29,10 +33,6 @@ use super::shared::Shared;
 use super::sleepers::Sleepers;
 use super::tails::IdHeaders;
 use super::{KafkaSink, expiry_reader, loss_checker, merging, properties};
-use crate::config::{CreateTopics, KafkaConfig};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::metrics::SinkMetrics;
-use crate::sink::{BrokerWait, Mailbox, Pace, SinkUpdate, TopicLosses};
 
 /// How long brokers may take to answer for the first time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

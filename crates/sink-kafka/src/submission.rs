@@ -11,6 +11,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::{DeliveryId, Lane};
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings::{rd_kafka_flush, rd_kafka_pause_partitions, rd_kafka_resume_partitions};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -24,8 +26,6 @@ use super::producers::Producers;
 use super::retention::RecordTime;
 use super::shared::Shared;
 use super::{now_ms, partition};
-use crate::routing::RoutedEvent;
-use crate::sink::{DeliveryId, Lane};
 
 pub(super) struct RecordToSend<'a> {
     pub(super) id: DeliveryId,

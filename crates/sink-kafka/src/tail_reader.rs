@@ -18,6 +18,9 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_sink::{Lane, Lookup, SinkUpdate};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::{Instant, sleep_until};
 
@@ -26,8 +29,6 @@ use super::partition;
 use super::shared::Shared;
 use super::sleepers::Sleepers;
 use super::tails::{Discard, Finished, IdHeaders, Offer, ReadRequest, TailRead, Tails};
-use crate::primitives::sabotage;
-use crate::sink::{Lane, Lookup, SinkUpdate};
 
 /// How long the clients are kept after a round. A backlog can take hours to catch up.
 const CLIENT_IDLE_TIME: Duration = Duration::from_secs(5);
@@ -198,13 +199,13 @@ impl Session {
         let (topic, partition) = self.partition_of(lane);
         let is_first = self.logged_reasons.lock().insert(mem::discriminant(reason));
         if !is_first {
-            tracing::debug!(%sink, %topic, partition, %reason, "{MESSAGE}");
+            log::debug!(%sink, %topic, partition, %reason, "{MESSAGE}");
         } else if *reason == Discard::Denied {
             // This is no warning, because an operator may withhold the ACL on purpose.
             let fix = self.shared.error_context.read_access_fix(&[&*topic]);
-            tracing::info!(%sink, %topic, partition, %reason, fix, "{MESSAGE}");
+            log::info!(%sink, %topic, partition, %reason, fix, "{MESSAGE}");
         } else {
-            tracing::warn!(%sink, %topic, partition, %reason, "{MESSAGE}");
+            log::warn!(%sink, %topic, partition, %reason, "{MESSAGE}");
         }
     }
 }

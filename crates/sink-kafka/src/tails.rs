@@ -36,15 +36,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::{Lane, Lookup, RecordOffset};
 use tokio::time::Instant;
 
 pub use self::record::{IdHeaders, Record};
 use self::tail::Tail;
 pub use self::tail::TailRead;
 use super::{RecordTime, partition};
-use crate::primitives::sabotage::{self, Fault};
-use crate::routing::RoutedEvent;
-use crate::sink::{Lane, Lookup, RecordOffset};
 
 /// The most records that a session reads or remembers, which bounds its memory. A record of a new
 /// key takes 82 bytes, in hash tables that may be half empty.

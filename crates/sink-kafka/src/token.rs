@@ -10,6 +10,11 @@ mod oidc;
 use std::ffi::{CString, c_char};
 use std::time::{Duration, SystemTime};
 
+use pgoutbox_config::{AwsIam, KafkaConfig, KafkaTokens, Secret, SecretCommand, TokenSource};
+use pgoutbox_net::password::jwt_expiry;
+use pgoutbox_net::{aws, command};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use rdkafka::ClientContext;
 use rdkafka::bindings::rd_kafka_oauthbearer_set_token;
 use rdkafka::client::Client;
@@ -17,11 +22,6 @@ use rdkafka::types::RDKafkaRespErr;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
-
-use crate::config::{AwsIam, KafkaConfig, KafkaTokens, Secret, SecretCommand, TokenSource};
-use crate::net::password::jwt_expiry;
-use crate::net::{aws, command};
-use crate::primitives::failure::Failure;
 
 const COMMAND_KEY: &str = "token_command";
 
@@ -162,7 +162,7 @@ impl Token {
         // Do not log the text in `error`, because it may quote the token.
         if code != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {
             let has_expired = self.expires <= SystemTime::now();
-            tracing::warn!(
+            log::warn!(
                 ?code,
                 "the Kafka client refused the {}token",
                 if has_expired { "expired " } else { "" }

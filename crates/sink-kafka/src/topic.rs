@@ -10,6 +10,7 @@ use std::mem;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use pgoutbox_sink::{Lane, SinkUpdate};
 use tokio::time::Instant;
 
 use super::history::TopicHistory;
@@ -19,7 +20,6 @@ use super::size::{self, SizeLimit};
 use super::time::TimestampLimit;
 use super::tracker::{PartitionCounters, TopicAvailability, TopicTracker};
 use super::usage::TopicUsage;
-use crate::sink::{Lane, SinkUpdate};
 
 #[derive(Debug)]
 pub(super) struct TopicState {
@@ -394,7 +394,7 @@ impl Topics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sink::kafka::size_settings::SizeSettings;
+    use crate::size_settings::SizeSettings;
 
     #[test]
     fn a_changed_partition_count_stays_pending_until_it_is_adopted() {

@@ -14,12 +14,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::error;
 use super::health::STALL_TIMEOUT;
-use crate::primitives::backoff::BackoffPolicy;
 
 /// The backoff between lookups of a topic that is not open.
 const LOOKUP_BACKOFF: BackoffPolicy =

@@ -2,13 +2,13 @@
 //!
 //! It creates no client, so a configuration can be checked without reaching a broker.
 
+use pgoutbox_config::KafkaConfig;
+use pgoutbox_primitives::failure::Failure;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 use rdkafka::types::RDKafkaConfRes;
 
 use super::error::client_creation_failed;
-use crate::config::KafkaConfig;
-use crate::primitives::failure::Failure;
 
 /// The failure code for a property name that librdkafka does not know, as opposed to an invalid
 /// value.

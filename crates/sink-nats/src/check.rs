@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::TargetConfig;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::TestStartDetails;
+
 use super::NatsConnection;
 use super::streams::{StreamSettings, no_stream_failure};
-use crate::config::TargetConfig;
-use crate::primitives::failure::Failure;
-use crate::sink::TestStartDetails;
 
 /// Returns a NATS subject filter that matches every subject that a route's `target` can produce, or
 /// `None` if the target is not a subject.

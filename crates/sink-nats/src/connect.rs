@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use async_nats::{ConnectError, ConnectErrorKind, ConnectOptions, Event, ServerError};
 use parking_lot::Mutex;
+use pgoutbox_config::{NatsConfig, NatsLogin, PasswordSource, text};
+use pgoutbox_net::{password, tls};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
+use pgoutbox_sink::request::Connector;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::NatsConnection;
-use crate::config::{NatsConfig, NatsLogin, PasswordSource, text};
-use crate::net::{password, tls};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::sink::request::Connector;
 
 /// How often the client pings the server. It closes the connection after two unanswered pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -147,7 +148,7 @@ impl NatsConnector {
         if !self.is_dry_run
             && let Err(failure) = connection.create_stream().await
         {
-            tracing::warn!(%failure, fix = failure.known_fix(), "cannot create the stream; its events will wait");
+            log::warn!(%failure, fix = failure.known_fix(), "cannot create the stream; its events will wait");
         }
         Ok(connection)
     }

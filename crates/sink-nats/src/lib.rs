@@ -20,15 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::{Client, RequestErrorKind};
+use pgoutbox_config::{NatsConfig, TargetConfig};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::TestStartDetails;
+use pgoutbox_sink::request::{Connection, Reply, RequestSink, SinkContext};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use self::connect::{NatsConnector, ServerEvents};
-use super::TestStartDetails;
-use super::request::{Connection, Reply, RequestSink, SinkContext};
-use crate::config::{NatsConfig, TargetConfig};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::routing::RoutedEvent;
 
 /// How often a waiting request checks whether it was denied or has timed out. The server reports a
 /// missing permission out of band, and never replies to the request.
@@ -36,7 +36,7 @@ const DENIAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts a NATS sink. `targets` are the subject templates of its routes, whose streams a test
 /// start inspects.
-pub(super) async fn start(
+pub async fn start(
     config: &NatsConfig,
     targets: Vec<&TargetConfig>,
     context: SinkContext<'_>,

@@ -5,13 +5,13 @@
 
 use async_nats::header::NATS_MESSAGE_ID;
 use async_nats::{HeaderMap, HeaderName, HeaderValue, Request};
+use pgoutbox_config::NatsConfig;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::request::{Reply, invalid_header};
 use serde::Deserialize;
 
 use super::streams::ApiError;
-use crate::config::NatsConfig;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::routing::RoutedEvent;
-use crate::sink::request::{Reply, invalid_header};
 
 // These are values of JetStream's `err_code`.
 const MESSAGE_TOO_LARGE: u32 = 10054;

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use async_nats::Request;
+use pgoutbox_config::CreateStream;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::NatsConnection;
-use crate::config::CreateStream;
-use crate::primitives::failure::{Failure, FailureClass};
 
 const API_TIMEOUT: Duration = Duration::from_secs(2);
 /// The fewest replicas with which a stream survives the loss of a server.
@@ -129,7 +130,7 @@ impl NatsConnection {
             created = self.send_create_request(stream, replicas).await;
         }
         created.map_err(|failure| creation_failure(failure, replicas))?;
-        tracing::info!(stream = stream.name, replicas, "created the stream");
+        log::info!(stream = stream.name, replicas, "created the stream");
         Ok(())
     }
 

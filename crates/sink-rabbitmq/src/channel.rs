@@ -11,6 +11,9 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use lapin::options::BasicPublishOptions;
 use lapin::types::ShortString;
 use lapin::{Channel, Error, Event};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::metrics::SinkMetrics;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
@@ -21,8 +24,6 @@ use super::message::AmqpMessage;
 use super::probe::probe;
 use super::protocol::{BrokerEvent, Inspection};
 use super::{ALARM_FIX, error};
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::SinkMetrics;
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -218,7 +219,7 @@ impl PublishChannel {
 
         // In AMQP, a soft error closes only its channel.
         events.push(if error.is_amqp_soft_error() && broker.is_connected() {
-            tracing::warn!(sink, code, %error, "RabbitMQ closed the channel");
+            log::warn!(sink, code, %error, "RabbitMQ closed the channel");
             BrokerEvent::ChannelClosed { is_about_message: error::is_about_message(&error) }
         } else {
             BrokerEvent::ConnectionLost(broker.error_context.connection_failure(&error))

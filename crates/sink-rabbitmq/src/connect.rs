@@ -13,6 +13,11 @@ use lapin::uri::{
 };
 use lapin::{AsyncTcpStream, Connection, ConnectionProperties, Error};
 use parking_lot::Mutex;
+use pgoutbox_config::{AmqpUrl, PasswordSource, RabbitMqConfig, Sasl, Secret};
+use pgoutbox_net::linger::discard_on_close;
+use pgoutbox_net::{password, tls};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -28,10 +33,6 @@ use super::message::MessageLimits;
 use super::runtime::{self, BrokerRuntime, BrokerStream};
 use super::tap::Tap;
 use super::topology_fixes::TopologyFixes;
-use crate::config::{AmqpUrl, PasswordSource, RabbitMqConfig, Sasl, Secret};
-use crate::net::linger::discard_on_close;
-use crate::net::{password, tls};
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// How long connecting and logging in to one server may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +90,7 @@ impl Connector {
                     return Ok(link);
                 }
                 Err(failure) => {
-                    tracing::debug!(server = server.host, %failure, "connection attempt failed");
+                    log::debug!(server = server.host, %failure, "connection attempt failed");
                     if failure_to_report.class() != FailureClass::Fixable {
                         failure_to_report = failure;
                     }
@@ -189,7 +190,7 @@ impl Connector {
         let configuration = connection.configuration();
         let greeting = tap.greeting();
         if !self.is_dry_run {
-            tracing::info!(
+            log::info!(
                 server = error_context.server,
                 version = greeting.map(|greeting| &*greeting.version),
                 heartbeat = configuration.heartbeat(),

@@ -12,6 +12,9 @@ use std::sync::Arc;
 use lapin::options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable, LongString, ShortString};
 use lapin::{Channel, Error, ExchangeKind};
+use pgoutbox_config::{CreateExchanges, MAX_AMQP_NAME_BYTES};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
 
 use super::error::{
     ACCESS_REFUSED, AmqpErrorContext, NOT_FOUND, failure_with_reply_code, reply_code,
@@ -20,8 +23,6 @@ use super::link::{BrokerConnection, FailureAtDestination, with_response_timeout}
 use super::message::Envelope;
 use super::quarantine::MAX_TRACKED_NAMES;
 use super::tap::Greeting;
-use crate::config::{CreateExchanges, MAX_AMQP_NAME_BYTES};
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// Remembers the destinations that are known to exist, so that they are not declared for every
 /// message.
@@ -190,7 +191,7 @@ impl Declarer<'_> {
         let is_passive = false;
         let declared = with_response_timeout(self.declare(object, is_passive)).await;
         declared.map_err(|error| self.broker.error_context.creation_failure(object, &error))?;
-        tracing::info!("created {}", self.describe(object));
+        log::info!("created {}", self.describe(object));
         Ok(())
     }
 

@@ -15,14 +15,15 @@ use std::time::{Duration, SystemTime};
 
 use lapin::Connection;
 use parking_lot::Mutex;
+use pgoutbox_config::{AmqpUrl, PasswordSource, Secret};
+use pgoutbox_net::password;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use tokio::time::{Instant, sleep};
 
 use super::connect::Connector;
 use super::error::{AmqpErrorContext, is_access_denied};
 use super::link::{BrokerConnection, SocketGuard};
-use crate::config::{AmqpUrl, PasswordSource, Secret};
-use crate::net::password;
-use crate::primitives::failure::Failure;
 
 /// The shortest time between two attempts to renew a token.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -118,7 +119,7 @@ pub(super) async fn renew_tokens(broker: Arc<BrokerConnection>) {
 
         if let Err(failure) = renew_token(&broker, source).await {
             let server = broker.error_context.server.as_str();
-            tracing::warn!(server, %failure, "cannot renew the RabbitMQ token; retrying");
+            log::warn!(server, %failure, "cannot renew the RabbitMQ token; retrying");
         }
     }
 }
@@ -149,7 +150,7 @@ async fn renew_token(broker: &BrokerConnection, source: &PasswordSource) -> Resu
     let updated = connection.update_secret(token.expose().into(), "token renewal".into()).await;
     updated.map_err(|error| error_context.connection_failure(&error))?;
     *credentials.secret.lock() = token;
-    tracing::debug!(server = error_context.server, "renewed the RabbitMQ token");
+    log::debug!(server = error_context.server, "renewed the RabbitMQ token");
     Ok(())
 }
 

@@ -7,11 +7,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::delayed::{ExchangeType, ambiguous_return_failure};
 use super::destinations::destination_name;
 use super::message::Envelope;
 use super::quarantine::MAX_TRACKED_NAMES;
-use crate::primitives::failure::Failure;
 
 #[derive(Debug, Default)]
 pub(super) struct DelayGate {

@@ -17,6 +17,9 @@ use std::time::Duration;
 use lapin::options::ExchangeDeclareOptions;
 use lapin::types::{FieldTable, ShortString};
 use lapin::{Channel, Connection, Error, ExchangeKind};
+use pgoutbox_primitives::advice::PARKED_RETRY;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::shell;
 use tokio::time::Instant;
 
 use super::error::{
@@ -24,9 +27,6 @@ use super::error::{
 };
 use super::link::{BrokerConnection, SocketGuard, close_gracefully, with_response_timeout};
 use super::quarantine::MAX_TRACKED_NAMES;
-use crate::primitives::advice::PARKED_RETRY;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::shell;
 
 const DELAYED_TYPE: &str = "x-delayed-message";
 

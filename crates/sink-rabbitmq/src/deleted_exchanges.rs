@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::AmqpUrl;
+use pgoutbox_primitives::log;
+use pgoutbox_sink::losses::UsedExchanges;
+use pgoutbox_sink::{Mailbox, TopicLosses};
+
 use super::quarantine::MAX_TRACKED_NAMES;
-use crate::config::AmqpUrl;
-use crate::sink::losses::UsedExchanges;
-use crate::sink::{Mailbox, TopicLosses};
 
 /// Watches the exchanges of one sink. Clones share what it knows.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +45,7 @@ impl DeletedExchanges {
     pub(super) fn on_missing(&self, exchange: &str) {
         let was_used = self.used.lock().remove(exchange);
         if was_used {
-            tracing::warn!(
+            log::warn!(
                 sink = self.sink,
                 exchange,
                 "an exchange was deleted with its bindings; only those under `create` are restored"

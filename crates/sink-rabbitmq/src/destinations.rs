@@ -22,6 +22,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::CreateExchanges;
+use pgoutbox_primitives::log;
+use pgoutbox_routing::Destination;
+use pgoutbox_sink::{DeliveryId, NO_ROUTE, Outcome};
 use tokio::time::Instant;
 
 use super::create::DeclaredDestinations;
@@ -32,9 +36,6 @@ use super::nacks::NackThrottle;
 use super::probe::PublishProbeResult;
 use super::quarantine::{MAX_TRACKED_NAMES, PublishDecision, Quarantine, probe_or_wait};
 use super::state::Unconfirmed;
-use crate::config::CreateExchanges;
-use crate::routing::Destination;
-use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 
 /// The suspect messages are forgotten if none is added or probed for this long. It exceeds both the
 /// relay's longest retry backoff and the longest probe.
@@ -244,7 +245,7 @@ impl Destinations {
         let was_failing = self.quarantined_exchanges.release(&envelope.exchange);
         if was_failing {
             let exchange = &*envelope.exchange;
-            tracing::info!(sink = self.sink, exchange, "exchange accepts messages");
+            log::info!(sink = self.sink, exchange, "exchange accepts messages");
         }
         if self.suspects.remove(&id) {
             self.suspects_changed_at = Some(now);
@@ -301,11 +302,11 @@ pub(super) fn destination_name(envelope: &Envelope) -> Arc<str> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use pgoutbox_config::{Config, SinkConfig};
+    use pgoutbox_primitives::failure::Failure;
+    use pgoutbox_sink::Lane;
 
     use super::*;
-    use crate::config::{Config, SinkConfig};
-    use crate::primitives::failure::Failure;
-    use crate::sink::Lane;
 
     // These are the values of `may_probe`.
     const MAY_PROBE: bool = true;

@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_sink::Mailbox;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -18,9 +22,6 @@ use super::connect::Connector;
 use super::link::Link;
 use super::protocol::{Action, BrokerEvent, Command};
 use super::state::PublishState;
-use crate::primitives::metrics::SinkMetrics;
-use crate::primitives::sabotage;
-use crate::sink::Mailbox;
 
 /// A reconnection that takes less than this is not reported as an outage.
 const SLOW_RECONNECT_THRESHOLD: Duration = Duration::from_secs(1);
@@ -112,7 +113,7 @@ impl Driver {
                         channel = None;
                         handle.mailbox.end_recall();
                         handle.mailbox.set_connected(false);
-                        tracing::warn!(sink = self.sink, %failure, "reconnecting to RabbitMQ");
+                        log::warn!(sink = self.sink, %failure, "reconnecting to RabbitMQ");
                         // Start the next attempt with another of the configured servers.
                         self.connector.rotate_servers();
                     }

@@ -5,14 +5,14 @@
 
 use lapin::protocol::basic;
 use lapin::{Error, ErrorKind};
+use pgoutbox_config::CreateExchanges;
+use pgoutbox_net::tls;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::shell;
+use pgoutbox_sink::{NO_ROUTE, Outcome};
 
 use super::message::Envelope;
 use super::topology_fixes::TopologyFixes;
-use crate::config::CreateExchanges;
-use crate::net::tls;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::shell;
-use crate::sink::{NO_ROUTE, Outcome};
 
 // These are the reply codes of AMQP 0-9-1. The specification calls `UNROUTABLE` "no-route".
 const CONTENT_TOO_LARGE: u16 = 311;
@@ -413,10 +413,10 @@ struct ReplyText(String);
 mod tests {
     use bytes::Bytes;
     use lapin::protocol::AMQPError;
+    use pgoutbox_sink::pasted::{AWKWARD_NAMES, run_fix_commands};
     use regex::Regex;
 
     use super::*;
-    use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
 
     /// The server has begun the AMQP handshake, as it must have to send a reply code.
     const HAS_GREETED: bool = true;

@@ -73,6 +73,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use pgoutbox_config::RabbitMqConfig;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_routing::{Destination, RouteIndex, RoutedEvent};
+use pgoutbox_sink::{
+    BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SessionNews,
+    SinkClient, SinkDiagnostics, SinkUpdate, TestStartDetails, TopicLosses,
+};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -85,14 +94,6 @@ use self::message::{AmqpMessage, MessageLimits};
 use self::protocol::{BrokerEvent, Command};
 use self::state::{MAX_MESSAGES_IN_FLIGHT, PublishSettings, PublishState};
 pub use self::topology_fixes::TopologyFixes;
-use super::{
-    BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SessionNews,
-    SinkClient, SinkDiagnostics, SinkUpdate, TestStartDetails, TopicLosses,
-};
-use crate::config::RabbitMqConfig;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::metrics::SinkMetrics;
-use crate::routing::{Destination, RouteIndex, RoutedEvent};
 
 /// The most messages that are collected before they are passed to the driver, which saves it a
 /// wake-up for each.
@@ -194,7 +195,7 @@ impl RabbitMqSink {
                 // arrives.
                 Err((_, failure)) => {
                     let fix = failure.known_fix().unwrap_or("");
-                    tracing::warn!(sink = name, %failure, fix, "a destination is unavailable; its events will wait");
+                    log::warn!(sink = name, %failure, fix, "a destination is unavailable; its events will wait");
                 }
             }
         }
@@ -321,7 +322,7 @@ impl SinkClient for RabbitMqSink {
             match tokio::time::timeout(grace + STOP_MARGIN, &mut driver).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
-                    tracing::error!(sink = self.name, %error, "the sink's task failed");
+                    log::error!(sink = self.name, %error, "the sink's task failed");
                 }
                 Err(_) => driver.abort(),
             }

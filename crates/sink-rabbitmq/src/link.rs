@@ -15,6 +15,8 @@ use futures_util::Stream;
 use lapin::options::{ConfirmSelectOptions, ExchangeDeclareOptions};
 use lapin::types::{FieldTable, ShortString};
 use lapin::{Channel, Connection, Error, ErrorKind, Event, ExchangeKind};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use socket2::Socket;
 use tokio::time::timeout;
 
@@ -23,7 +25,6 @@ use super::deleted_exchanges::DeletedExchanges;
 use super::error::{ACCESS_REFUSED, AmqpErrorContext, reply_code};
 use super::message::{Envelope, MessageLimits};
 use super::tap::{Greeting, Tap};
-use crate::primitives::failure::Failure;
 
 /// How long the server may take to answer one request.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -109,7 +110,7 @@ impl Link {
 pub(super) async fn close_gracefully(connection: &Connection) {
     let closing = connection.close(REPLY_SUCCESS, "OK".into());
     if let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, closing).await {
-        tracing::debug!(%error, "closing the connection");
+        log::debug!(%error, "closing the connection");
     }
 }
 

@@ -21,10 +21,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lapin::BasicProperties;
 use lapin::types::{AMQPValue, ByteArray, FieldTable, LongString, ShortString};
+use pgoutbox_routing::{CONTENT_TYPE, Destination, RouteIndex, RoutedEvent};
+use pgoutbox_sink::{DeliveryId, Lane};
 
 use super::tap::Greeting;
-use crate::routing::{CONTENT_TYPE, Destination, RouteIndex, RoutedEvent};
-use crate::sink::{DeliveryId, Lane};
 
 /// The `app_id` property of every message.
 const APP_ID: &str = "pgoutbox";

@@ -11,11 +11,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
 use tokio::time::Instant;
 
 use super::message::Envelope;
 use super::quarantine::MAX_TRACKED_NAMES;
-use crate::primitives::backoff::BackoffPolicy;
 
 /// The backoff between two messages to a throttled destination. It does not exceed the backoff with
 /// which the relay retries an event, so the throttle adds no delay once the destination has

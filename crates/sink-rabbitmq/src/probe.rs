@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::Outcome;
 use tokio::time::timeout;
 
 use super::channel::publish;
@@ -13,8 +15,6 @@ use super::error;
 use super::link::{BrokerConnection, RESPONSE_TIMEOUT};
 use super::message::AmqpMessage;
 use super::protocol::BrokerEvent;
-use crate::primitives::failure::Failure;
-use crate::sink::Outcome;
 
 /// The timeout of a probe doubles with each failed probe of its destination, but at most this many
 /// times.

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::Recall;
 use tokio::time::Instant;
 
 use super::delayed::ExchangeType;
 use super::message::{AmqpMessage, Envelope, MessageLimits};
 use super::probe::PublishProbeResult;
-use crate::primitives::failure::Failure;
-use crate::sink::Recall;
 
 /// An input from the relay.
 #[derive(Clone, Copy, Debug)]

@@ -13,10 +13,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
-
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
 
 /// The backoff between the probes of a failing name. It must be shorter than the relay's retry
 /// backoff, so that a probe is due when a retry arrives. Otherwise the sink would hand the event

@@ -32,6 +32,9 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_sink::{DeliveryId, Lane, Mailbox, NO_ROUTE, Outcome, Pace, Recall, SinkUpdate};
 use tokio::time::Instant;
 
 use super::delay_gate::{DelayDecision, DelayGate};
@@ -42,9 +45,6 @@ use super::message::{AmqpMessage, Delay, Envelope, MessageLimits};
 use super::probe::PublishProbeResult;
 use super::protocol::{Action, BrokerEvent, Command, Inspection};
 use super::quarantine::PublishDecision;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::sink::{DeliveryId, Lane, Mailbox, NO_ROUTE, Outcome, Pace, Recall, SinkUpdate};
 
 /// The upper limit for messages in flight. Quorum queues are fastest with about this many. A higher
 /// limit would also slow down lapin, which scans all unconfirmed messages for each cumulative ack.

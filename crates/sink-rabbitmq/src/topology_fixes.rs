@@ -5,8 +5,8 @@
 //! therefore has placeholders for those: binding any other queue would release the events to
 //! nobody. The fixes for an exchange name no routing key, so all its events share one.
 
-use crate::config::{AmqpUrl, RabbitMqConfig};
-use crate::primitives::shell;
+use pgoutbox_config::{AmqpUrl, RabbitMqConfig};
+use pgoutbox_primitives::shell;
 
 /// Builds the fixes for one virtual host, as commands of `rabbitmqadmin` v2.
 #[derive(Clone, Debug)]

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::timeout;
-
-use crate::primitives::failure::Failure;
 
 /// How long a [`BrokerWait::Brief`] start waits. A healthy broker usually answers within this time.
 const BRIEF_WAIT: Duration = Duration::from_secs(1);
@@ -22,18 +21,18 @@ pub enum BrokerWait {
 }
 
 impl BrokerWait {
-    pub(super) fn is_required(self) -> bool {
+    pub fn is_required(self) -> bool {
         self == Self::Required
     }
 
     /// Returns the time after which the first attempt is abandoned, or `None` if only the client's
     /// own timeout applies.
-    pub(super) fn limit(self) -> Option<Duration> {
+    pub fn limit(self) -> Option<Duration> {
         (self == Self::Brief).then_some(BRIEF_WAIT)
     }
 
     /// Awaits the first attempt to connect, within [`Self::limit`].
-    pub(super) async fn attempt<T>(
+    pub async fn attempt<T>(
         self,
         connecting: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {

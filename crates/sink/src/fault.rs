@@ -1,11 +1,11 @@
 //! Identifies a sink's startup failure, so that a reload can tell a new fault from one the relay
 //! already has.
 
+use pgoutbox_config::SinkConfig;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use siphasher::sip::SipHasher13;
 
 use super::{Mailbox, SinkUpdate};
-use crate::config::SinkConfig;
-use crate::primitives::failure::{Failure, FailureClass};
 
 /// The failure of one sink's test start.
 #[derive(Debug)]
@@ -79,8 +79,9 @@ impl<'a> SinkFault<'a> {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::KafkaConfig;
+
     use super::*;
-    use crate::config::KafkaConfig;
 
     #[test]
     fn a_fault_is_identified_by_brokers_destination_and_code_but_not_by_its_message() {

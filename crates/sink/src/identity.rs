@@ -17,7 +17,7 @@ pub struct ClusterIdentity {
 impl ClusterIdentity {
     /// `brokers` are the configured addresses, separated by commas. The digest is stored, so its
     /// computation must never change.
-    pub(super) fn new(id: String, brokers: &str) -> Self {
+    pub fn new(id: String, brokers: &str) -> Self {
         let mut addresses: Vec<&str> = brokers.split(',').collect();
         addresses.sort_unstable();
         let digest = SipHasher13::new().hash(addresses.join(",").as_bytes());

@@ -23,35 +23,29 @@
 //! enqueues them again. The reset names a [`Pace`], which limits the events in flight per lane: to
 //! the sink's [`LaneLimit`] (`Normal`), or to one (`OneByOne`).
 //!
-//! The submodules are:
+//! Each broker's sink has a crate of its own. The submodules are:
 //!
-//! - `kafka`, `rabbitmq`, `http`, `nats` and `stdout`, which each implement a sink;
-//! - `amazon`, which implements the SQS and SNS sinks;
-//! - `null`, a sink for benchmarks and tests, which discards every event;
+//! - `stdout`, a sink that prints its events, and `null`, a sink for benchmarks and tests, which
+//!   discards them;
 //! - `request`, the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per
 //!   event or batch;
 //! - `mailbox`, which carries a sink's updates to the relay, and says when the sink may accept
 //!   events;
-//! - `start`, which starts the configured sinks, either for delivery or in a test start;
+//! - `start`, which defines how a configured sink is started, and runs test starts;
 //! - `broker_wait`, which says how long a start waits for the broker;
 //! - `fault`, which compares startup failures, so that a reload can tell a new failure from an
 //!   existing one;
+//! - `identity`, which identifies the Kafka cluster that has acknowledged an event;
 //! - `pasted`, a test helper that runs the commands of a fix in a shell, as an operator who pastes
 //!   them would.
 
-#[cfg(test)]
-mod pasted;
-mod losses;
-pub mod kafka;
+#[cfg(feature = "internals")]
+pub mod pasted;
+mod identity;
+pub mod losses;
 pub mod mailbox;
 pub mod null;
-pub mod rabbitmq;
-mod request;
-mod http;
-#[cfg(feature = "nats")]
-mod nats;
-#[cfg(feature = "aws")]
-pub mod amazon;
+pub mod request;
 pub mod stdout;
 mod fault;
 mod broker_wait;
@@ -62,16 +56,15 @@ use std::fmt::Debug;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::RoutedEvent;
 pub use broker_wait::BrokerWait;
 pub use fault::SinkFault;
-pub use kafka::ClusterIdentity;
+use futures_util::future::BoxFuture;
+pub use identity::ClusterIdentity;
 pub use losses::TopicLosses;
 pub use mailbox::Mailbox;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::RoutedEvent;
 
 /// The error code of a message that RabbitMQ returned because no queue is bound for it. The failure
 /// counts as transient if the sink is about to declare such a queue.
@@ -292,7 +285,7 @@ pub enum SessionNews<'a> {
     LatestRecords(&'a [ReceiptedRecord]),
     /// The oldest unconfirmed event was read at most this long ago. The events of that period
     /// would be sent again if the session ended now, so the Kafka sink must not
-    /// [retire](crate::sink::kafka) their topics yet.
+    /// [retire](pgoutbox_sink_kafka) their topics yet.
     UnconfirmedAge(Duration),
     /// An operator has fixed something, so every backoff ends. The relay then enqueues the events
     /// to retry.

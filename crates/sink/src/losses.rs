@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::time::Instant;
-
-use crate::primitives::timestamp::Timestamp;
 
 /// How long the status lists a topic after its loss was found.
 const REPORT_TIME: Duration = Duration::from_secs(3600);
@@ -24,7 +23,7 @@ pub struct TopicLosses {
 }
 
 /// The exchanges of one virtual host to which this process has delivered.
-pub(super) type UsedExchanges = Arc<Mutex<HashSet<Arc<str>, foldhash::fast::RandomState>>>;
+pub type UsedExchanges = Arc<Mutex<HashSet<Arc<str>, foldhash::fast::RandomState>>>;
 
 #[derive(Debug)]
 struct Loss {
@@ -34,18 +33,18 @@ struct Loss {
 
 impl TopicLosses {
     /// Records that a loss has just been found.
-    pub(super) fn add(&self, sink: &str, topic: &str) {
+    pub fn add(&self, sink: &str, topic: &str) {
         let loss = Loss { found_at: Timestamp::now(), listed_until: Instant::now() + REPORT_TIME };
         self.latest.lock().insert((sink.to_owned(), topic.to_owned()), loss);
     }
 
     /// Returns when the topic's last loss was found.
-    pub(super) fn found_at(&self, sink: &str, topic: &str) -> Option<Timestamp> {
+    pub fn found_at(&self, sink: &str, topic: &str) -> Option<Timestamp> {
         self.latest.lock().get(&(sink.to_owned(), topic.to_owned())).map(|loss| loss.found_at)
     }
 
     /// Returns the topics of `sink` whose loss was found recently.
-    pub(super) fn recent(&self, sink: &str) -> Vec<String> {
+    pub fn recent(&self, sink: &str) -> Vec<String> {
         let now = Instant::now();
         let losses = self.latest.lock();
         let recent =
@@ -54,12 +53,12 @@ impl TopicLosses {
     }
 
     /// Returns when the first of the [recent](Self::recent) losses of `sink` was found.
-    pub(super) fn first_recent_at(&self, sink: &str) -> Option<Timestamp> {
+    pub fn first_recent_at(&self, sink: &str) -> Option<Timestamp> {
         self.recent(sink).iter().filter_map(|topic| self.found_at(sink, topic)).min()
     }
 
     /// Returns the used exchanges of the virtual host with these `addresses`.
-    pub(super) fn used_exchanges(&self, addresses: BTreeSet<String>) -> UsedExchanges {
+    pub fn used_exchanges(&self, addresses: BTreeSet<String>) -> UsedExchanges {
         Arc::clone(self.used_exchanges.lock().entry(addresses).or_default())
     }
 }

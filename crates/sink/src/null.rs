@@ -6,10 +6,11 @@
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::{io, mem, thread};
 
+use pgoutbox_routing::RoutedEvent;
+
 use super::{
     Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient, SinkUpdate,
 };
-use crate::routing::RoutedEvent;
 
 /// How many deliveries are acknowledged at once, about what a Kafka batch of small events holds.
 const EVENTS_PER_BATCH: usize = 512;

@@ -6,11 +6,11 @@
 
 use std::process::Command;
 
-use crate::primitives::failure::Failure;
+use pgoutbox_primitives::failure::Failure;
 
 /// Names with characters that are special to a shell, a terminal or a regular expression. Those
 /// with `touch ran` create a file if they are not quoted correctly.
-pub(super) const AWKWARD_NAMES: [&str; 8] = [
+pub const AWKWARD_NAMES: [&str; 8] = [
     "outbox.event.order",
     "a'$(touch ran)'",
     "a`touch ran`b",
@@ -32,7 +32,7 @@ done"#;
 /// Runs the commands in the failure's fix, and returns the name and arguments of each tool that
 /// they call. Panics if a command fails or creates a file.
 #[track_caller]
-pub(super) fn run_fix_commands(failure: &Failure) -> Vec<Vec<String>> {
+pub fn run_fix_commands(failure: &Failure) -> Vec<Vec<String>> {
     let fix = failure.known_fix().unwrap();
     // Every second piece lies between backticks. Such a code span is a command if it contains a
     // space, and otherwise a name.

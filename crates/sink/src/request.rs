@@ -25,6 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pgoutbox_primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_routing::RoutedEvent;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -34,14 +37,10 @@ use super::{
     BrokerWait, Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SessionNews,
     SinkClient, SinkDiagnostics, TestStartDetails,
 };
-use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
-use crate::primitives::metrics::SinkMetrics;
-use crate::routing::RoutedEvent;
 
 /// What a sink is started with, besides its own settings.
-pub(super) struct SinkContext<'a> {
+pub struct SinkContext<'a> {
     /// The relay's name.
-    #[cfg(feature = "nats")]
     pub relay: &'a str,
     /// The salt of the deduplication IDs, unless the relay has stored one.
     pub default_salt: String,
@@ -54,7 +53,7 @@ pub(super) struct SinkContext<'a> {
 }
 
 /// Opens the connections of one sink.
-pub(super) trait Connector: Send + Sync + 'static {
+pub trait Connector: Send + Sync + 'static {
     type Connection: Connection;
 
     /// Whether events get new deduplication IDs when `pgoutbox recover` sends processed rows again.
@@ -89,7 +88,7 @@ pub(super) trait Connector: Send + Sync + 'static {
 }
 
 /// A client that sends events to the receiver. The driver calls it for several events concurrently.
-pub(super) trait Connection: Send + Sync + 'static {
+pub trait Connection: Send + Sync + 'static {
     /// Sends one event and waits for the reply. The implementation must apply a timeout, because
     /// the driver has none.
     fn send(
@@ -125,7 +124,7 @@ pub(super) trait Connection: Send + Sync + 'static {
 
 /// One of the events that share a request.
 #[derive(Clone, Copy)]
-pub(super) struct BatchEntry<'a> {
+pub struct BatchEntry<'a> {
     pub event: &'a RoutedEvent,
     /// Consists of at most 43 hexadecimal digits and hyphens.
     pub deduplication_id: &'a str,
@@ -133,7 +132,7 @@ pub(super) struct BatchEntry<'a> {
 
 /// The result of sending one event.
 #[derive(Clone, Debug)]
-pub(super) enum Reply {
+pub enum Reply {
     Accepted,
     /// The failure's class says whether the event is invalid, the destination needs an operator, or
     /// a retry may succeed.
@@ -145,7 +144,7 @@ pub(super) enum Reply {
 impl Reply {
     /// Builds the reply for a request that the receiver may or may not have accepted, as after a
     /// timeout.
-    pub(super) fn unconfirmed(failure: Failure) -> Self {
+    pub fn unconfirmed(failure: Failure) -> Self {
         Self::Failed(failure.unacknowledged())
     }
 
@@ -174,7 +173,7 @@ const MAX_QUOTED_NAME_CHARS: usize = 100;
 
 /// Builds the failure for a header that cannot be sent. It omits the header's value, which may be a
 /// secret.
-pub(super) fn invalid_header(name: &str) -> Failure {
+pub fn invalid_header(name: &str) -> Failure {
     let name: String = name.escape_default().take(MAX_QUOTED_NAME_CHARS).collect();
     Failure::new(
         FailureClass::Poison,
@@ -187,7 +186,7 @@ pub(super) fn invalid_header(name: &str) -> Failure {
 /// The relay's handle to a running sink. It queues events in the inbox, from which the driver task
 /// sends them.
 #[derive(Debug)]
-pub(super) struct RequestSink {
+pub struct RequestSink {
     inbox: Arc<RequestInbox>,
     driver: JoinHandle<()>,
     request_timeout: Duration,
@@ -198,7 +197,7 @@ pub(super) struct RequestSink {
 impl RequestSink {
     /// Tries once to connect, and spawns the driver. If that attempt fails and the broker is not
     /// required, the driver retries.
-    pub(super) async fn start<C: Connector>(
+    pub async fn start<C: Connector>(
         connector: C,
         context: SinkContext<'_>,
     ) -> Result<Self, Failure> {

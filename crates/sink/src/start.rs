@@ -1,19 +1,14 @@
-//! Starts the configured sinks. This is the only module that knows every kind of sink.
+//! Defines how a configured sink is started, and runs test starts.
 
 use std::time::Duration;
 
-use crate::config::{Config, Secret, SinkConfig, SourceMode, TargetConfig};
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::{Metrics, SinkMetrics};
-use crate::routing::RouteIndex;
-use crate::sink::fault::SinkFault;
-use crate::sink::kafka::{self, KafkaSink};
-use crate::sink::null::NullSink;
-use crate::sink::rabbitmq::{self, RabbitMqSink};
-use crate::sink::request::SinkContext;
-use crate::sink::{
-    BrokerWait, Mailbox, Sink, SinkClient, TestStartDetails, TopicLosses, http, stdout,
-};
+use futures_util::future::BoxFuture;
+use pgoutbox_config::{Config, SinkConfig, TargetConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::{Metrics, SinkMetrics};
+
+use crate::fault::SinkFault;
+use crate::{BrokerWait, Mailbox, Sink, TestStartDetails, TopicLosses};
 
 /// How long a sink may take to stop after a test start. This is short, because nothing was sent.
 const TEST_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,131 +23,20 @@ pub enum StartMode {
     Deliver(BrokerWait),
 }
 
-/// Starts the sink at `index` of the configuration.
-pub async fn start(
-    config: &Config,
-    index: usize,
-    mailbox: &Mailbox,
-    metrics: &SinkMetrics,
-    losses: &TopicLosses,
-    mode: StartMode,
-) -> Result<Sink, Failure> {
-    let Some((name, sink)) = config.sinks.get(index) else {
-        return Err(Failure::configuration("there is no such sink"));
-    };
-    let is_test_start = mode == StartMode::Test;
-    let broker_wait = match mode {
-        StartMode::Test => BrokerWait::Required,
-        StartMode::Deliver(broker_wait) => broker_wait,
-    };
-    let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
-    // Only the sinks that build on `request` take this context.
-    let context = SinkContext {
-        #[cfg(feature = "nats")]
-        relay: &config.name,
-        default_salt: default_salt(config),
-        is_polling,
-        is_test_start,
-        broker_wait,
-        mailbox,
-        metrics,
-    };
-    let mailbox = mailbox.clone();
-    let metrics = metrics.clone();
-
-    let started = match sink {
-        SinkConfig::Kafka(kafka) => {
-            let mut kafka = kafka.clone();
-            // Unless the user has set `linger.ms`, the relay forms the batches itself by delaying
-            // events.
-            if sink.batches_adaptively() {
-                // The client still needs a short linger, or it would send the start of a batch
-                // while the relay enqueues the rest. All property values have the
-                // type `Secret`, because some are passwords.
-                let millis = config.client_linger().as_secs_f64() * 1000.0;
-                kafka.properties.insert("linger.ms".to_owned(), Secret::new(millis.to_string()));
-            }
-            let start = kafka::KafkaStartOptions {
-                config: &kafka,
-                name,
-                client_id: &format!("pgoutbox-{}", config.name),
-                window_bytes: config.source.limits().window_bytes,
-                max_event_size: config.source.limits().max_event_size,
-                topics: &literal_destinations(config, index),
-                id_headers: kafka::tails::IdHeaders::of_routes(&config.routes),
-                is_dry_run: is_test_start,
-                broker_wait,
-                mailbox,
-                metrics,
-                losses: losses.clone(),
-            };
-            return KafkaSink::start(start).await.map(boxed);
-        }
-        SinkConfig::RabbitMq(rabbitmq) => {
-            let start = rabbitmq::RabbitMqStartOptions {
-                config: rabbitmq,
-                name,
-                connection_name: &format!("pgoutbox:{}", config.name),
-                exchanges: &literal_destinations(config, index),
-                queues: &literal_queues(config, index),
-                dropping_routes: dropping_routes(config),
-                losses: losses.clone(),
-                is_dry_run: is_test_start,
-                broker_wait,
-                mailbox,
-                metrics,
-            };
-            return RabbitMqSink::start(start).await.map(boxed);
-        }
-        SinkConfig::Http(http) => return http::start(http, context).await.map(boxed),
-        #[cfg(feature = "nats")]
-        SinkConfig::Nats(nats) => {
-            return super::nats::start(nats, config.targets(index).collect(), context)
-                .await
-                .map(boxed);
-        }
-        #[cfg(not(feature = "nats"))]
-        SinkConfig::Nats(_) => {
-            return Err(Failure::configuration("this build has no NATS support")
-                .fix("build with `--features nats`"));
-        }
-        #[cfg(feature = "aws")]
-        SinkConfig::Amazon(amazon) => {
-            let destinations = literal_destinations(config, index);
-            return Box::pin(super::amazon::start(amazon, destinations, context)).await.map(boxed);
-        }
-        #[cfg(not(feature = "aws"))]
-        SinkConfig::Amazon(_) => {
-            return Err(Failure::configuration("this build has no SQS or SNS support")
-                .fix("build with `--features aws`"));
-        }
-        SinkConfig::Stdout => {
-            mailbox.set_connected(true);
-            stdout::start(mailbox).map(boxed)
-        }
-        SinkConfig::Null => {
-            mailbox.set_connected(true);
-            NullSink::start(mailbox).map(boxed)
-        }
-    };
-    // Only the stdout and null sinks get here, and they fail only if their thread cannot be
-    // spawned.
-    started.map_err(|error| Failure::transient("cannot start a thread").cause(error))
+/// Which sink to start, and where it reports.
+pub struct SinkStart<'a> {
+    pub config: &'a Config,
+    /// The sink's position in `config.sinks`.
+    pub index: usize,
+    pub mailbox: &'a Mailbox,
+    pub metrics: &'a SinkMetrics,
+    pub losses: &'a TopicLosses,
+    pub mode: StartMode,
 }
 
-/// Returns the salt of the deduplication IDs for a relay that has not stored one.
-///
-/// A relay without a slot of its own redelivers nothing after a restart, so its salt can be random.
-/// Any other relay needs a constant, and uses its name. That suffices for Cassandra, where each
-/// row's ID is a time UUID.
-fn default_salt(config: &Config) -> String {
-    let is_temporary = config.source.postgres().is_some_and(|source| source.slot.is_none());
-    if is_temporary { format!("{:032x}", rand::random::<u128>()) } else { config.name.clone() }
-}
-
-fn boxed(sink: impl SinkClient + 'static) -> Sink {
-    Box::new(sink)
-}
+/// A function that starts a sink of any kind. The application supplies it, so that its callers need
+/// not depend on the brokers' clients.
+pub type StartSink = for<'a> fn(SinkStart<'a>) -> BoxFuture<'a, Result<Sink, Failure>>;
 
 /// The result of one sink's test start.
 #[derive(Debug)]
@@ -176,18 +60,22 @@ pub struct FixedDestinations {
 /// # Errors
 ///
 /// Fails if two sinks have the same name. The failure of a sink itself is part of its result.
-pub async fn test_sinks(config: &Config) -> Result<Vec<TestStartResult>, Failure> {
-    let results = test_with_mailboxes(config, /* skipped */ &[]).await?;
+pub async fn test_sinks(
+    start_sink: StartSink,
+    config: &Config,
+) -> Result<Vec<TestStartResult>, Failure> {
+    let results = test_with_mailboxes(start_sink, config, /* skipped */ &[]).await?;
     Ok(results.into_iter().map(|(result, ..)| result).collect())
 }
 
 /// Tests the sinks, and returns each failure with its sink's settings and the failing destination,
 /// if there is one. The sinks that `skipped` names are not contacted.
 pub async fn test_for_faults<'a>(
+    start_sink: StartSink,
     config: &'a Config,
     skipped: &[String],
 ) -> Result<Vec<SinkFault<'a>>, Failure> {
-    let results = test_with_mailboxes(config, skipped).await?;
+    let results = test_with_mailboxes(start_sink, config, skipped).await?;
     let mut faults = Vec::new();
     for (result, sink, mailbox) in results {
         if let Err(failure) = result.outcome {
@@ -200,6 +88,7 @@ pub async fn test_for_faults<'a>(
 /// Tests the sinks in their configured order, except those that `skipped` names. Each result comes
 /// with the sink's settings, and the mailbox that holds its updates.
 async fn test_with_mailboxes<'a>(
+    start_sink: StartSink,
     config: &'a Config,
     skipped: &[String],
 ) -> Result<Vec<(TestStartResult, &'a SinkConfig, Mailbox)>, Failure> {
@@ -217,8 +106,15 @@ async fn test_with_mailboxes<'a>(
         let Some(metrics) = metrics.sink(name) else { continue };
         let mailbox = Mailbox::default();
         let losses = TopicLosses::default();
-        let outcome = match start(config, index, &mailbox, metrics, &losses, StartMode::Test).await
-        {
+        let request = SinkStart {
+            config,
+            index,
+            mailbox: &mailbox,
+            metrics,
+            losses: &losses,
+            mode: StartMode::Test,
+        };
+        let outcome = match start_sink(request).await {
             Ok(sink) => {
                 let details = sink.status().test_start;
                 sink.stop(TEST_STOP_TIMEOUT).await;
@@ -247,23 +143,4 @@ pub fn literal_destinations(config: &Config, sink_index: usize) -> Vec<String> {
     names.sort_unstable();
     names.dedup();
     names
-}
-
-/// Returns the RabbitMQ queues that the sink's routes address directly: the routing keys without a
-/// placeholder that are used with the default exchange.
-fn literal_queues(config: &Config, sink_index: usize) -> Vec<String> {
-    let names = config.targets(sink_index).filter_map(|target| match target {
-        // `exchange` is a template, and one without parts is the empty name.
-        TargetConfig::Exchange { exchange, routing_key } if exchange.parts.is_empty() => {
-            routing_key.literal()
-        }
-        _ => None,
-    });
-    names.collect()
-}
-
-/// Returns the routes that have `unroutable: drop`.
-fn dropping_routes(config: &Config) -> Vec<RouteIndex> {
-    let routes = config.routes.iter().zip(0..=u16::MAX);
-    routes.filter(|(route, _)| route.drops_unroutable).map(|(_, index)| RouteIndex(index)).collect()
 }

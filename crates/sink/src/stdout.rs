@@ -18,6 +18,10 @@ use std::time::Duration;
 use std::{mem, thread};
 
 use futures_util::future::BoxFuture;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::terminal::terminal_size;
+use pgoutbox_routing::RoutedEvent;
 use tokio::sync::oneshot;
 
 pub use self::line::JsonLine;
@@ -25,9 +29,6 @@ use self::summary::summary_line;
 use super::{
     Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recall, SinkClient, SinkUpdate,
 };
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::terminal::terminal_size;
-use crate::routing::RoutedEvent;
 
 /// How much output may wait for the writer thread. The last accepted event may exceed this limit.
 const MAX_WAITING_BYTES: usize = 1 << 20;
@@ -136,7 +137,7 @@ impl SinkClient for StdoutSink {
             self.end_batch();
             drop(self.to_writer);
             if tokio::time::timeout(grace, self.writer_exited).await.is_err() {
-                tracing::warn!("standard output was not flushed within the grace period");
+                log::warn!("standard output was not flushed within the grace period");
             }
         })
     }
@@ -200,5 +201,7 @@ fn write_failure(error: io::Error) -> Failure {
     Failure::definite("cannot write to stdout").cause(error)
 }
 
+#[cfg(any(test, feature = "internals"))]
+pub mod example;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

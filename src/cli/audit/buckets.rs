@@ -3,15 +3,16 @@
 //! A row is *unread* if it is in another bucket than the configuration expects, or if its offset is
 //! not a time UUID.
 
+use pgoutbox_admin::cassandra::GroupAudit;
+use pgoutbox_config::{CassandraConfig, Config};
+use pgoutbox_primitives::advice::AUDIT;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+
 use super::{AuditArgs, MAX_PRINTED_ENTRIES};
-use crate::admin::cassandra::GroupAudit;
 use crate::cli::output_failure;
 use crate::cli::resend::ResendArgs;
 use crate::cli::screen::{Screen, StatusLine, Tone, print_json, print_note};
-use crate::config::{CassandraConfig, Config};
-use crate::primitives::advice::AUDIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 
 impl AuditArgs {
     /// Lists the unread rows, and on request resends them or *accepts* that they are not sent.

@@ -7,14 +7,15 @@
 //! A [`Mapping`] is a YAML map. The module `mapping` is unrelated: it maps guessed columns to their
 //! roles.
 
+use pgoutbox_admin::discover::RabbitMqColumns;
+use pgoutbox_admin_import::yaml::{Mapping, Node, comment, render, with_suggested_retention};
+use pgoutbox_config::{Config, PostgresConfig, SourceMode, TrialSource, escape_references};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
+
 use super::sink::CommandLineSink;
 use super::table::{PROCESSED_AT, TableLayout};
 use super::{DiscoveredSetup, mapping};
-use crate::admin::discover::RabbitMqColumns;
-use crate::admin::import::yaml::{Mapping, Node, comment, render, with_suggested_retention};
-use crate::config::{Config, PostgresConfig, SourceMode, TrialSource, escape_references};
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 
 /// The Kafka address in an example file, if the options name no sink.
 const DEFAULT_KAFKA_BROKERS: &str = "localhost:9092";

@@ -4,11 +4,12 @@
 //! also recognize the application framework that created the table. A [`Mapping`] is a YAML
 //! mapping.
 
+use pgoutbox_admin::discover::Guess;
+use pgoutbox_admin_import::yaml::{Mapping, Node};
+use pgoutbox_config::escape_references;
+use pgoutbox_outbox::Role;
+
 use super::sink::CommandLineSink;
-use crate::admin::discover::Guess;
-use crate::admin::import::yaml::{Mapping, Node};
-use crate::config::escape_references;
-use crate::outbox::Role;
 
 /// Builds the table's entry in the `tables` setting.
 ///

@@ -3,13 +3,14 @@
 //! The sink can be rendered as YAML settings, or as an option of a printed command. In both, an
 //! environment variable takes the place of its secret.
 
+use pgoutbox_admin_import::yaml::Mapping;
+use pgoutbox_config::Secret;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
+
 use super::DirectArgs;
 use super::sqs::SqsQueue;
 use super::url::RedactedUrl;
-use crate::admin::import::yaml::Mapping;
-use crate::config::Secret;
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 
 /// The generated NATS stream captures only the subjects with this prefix.
 const NATS_SUBJECT_PREFIX: &str = "outbox.event.";

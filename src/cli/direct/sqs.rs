@@ -1,8 +1,8 @@
 //! Turns the value of `--sqs`, which is a queue's name or URL, into the settings of a sink and the
 //! queue name that its route sends to.
 
-use crate::admin::import::yaml::Mapping;
-use crate::primitives::failure::Failure;
+use pgoutbox_admin_import::yaml::Mapping;
+use pgoutbox_primitives::failure::Failure;
 
 /// The queue that `--sqs` names. The configuration parser validates its parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

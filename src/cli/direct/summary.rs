@@ -5,12 +5,13 @@
 //! how to remove that. That depends on the plan's [`TrialEffect`], which says what the trial does
 //! to the database.
 
+use pgoutbox_admin::trial::{TrialEffect, TrialPlan};
+use pgoutbox_config::{PostgresConfig, PreviewStart, SourceMode, TrialSource};
+use pgoutbox_primitives::shell;
+use pgoutbox_primitives::terminal::escape;
+
 use super::DiscoveredSetup;
 use super::sink::CommandLineSink;
-use crate::admin::trial::{TrialEffect, TrialPlan};
-use crate::config::{PostgresConfig, PreviewStart, SourceMode, TrialSource};
-use crate::primitives::shell;
-use crate::primitives::terminal::escape;
 
 impl DiscoveredSetup {
     /// Returns the lines that say how the trial reads, what it can miss, and where its web UI is,

@@ -8,14 +8,15 @@
 //!
 //! The configuration is generated from the results in [`DiscoveredSetup`].
 
-use super::sink::CommandLineSink;
-use super::{DiscoveredSetup, Purpose, mapping, print_step, user_agrees};
-use crate::admin::discover::{
+use pgoutbox_admin::discover::{
     Catalog, Guess, RabbitMqColumns, STANDARD_ROLES, has_default_columns, large_object_payload,
 };
-use crate::outbox::Role;
-use crate::postgres::setup::discovery::FoundOutbox;
-use crate::primitives::failure::Failure;
+use pgoutbox_outbox::Role;
+use pgoutbox_postgres::setup::discovery::FoundOutbox;
+use pgoutbox_primitives::failure::Failure;
+
+use super::sink::CommandLineSink;
+use super::{DiscoveredSetup, Purpose, mapping, print_step, user_agrees};
 
 /// Polling treats a column of this name as the status column.
 pub(super) const PROCESSED_AT: &str = "processed_at";

@@ -5,8 +5,8 @@
 
 use std::env;
 
-use crate::config::{AmqpUrl, Secret};
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{AmqpUrl, Secret};
+use pgoutbox_primitives::failure::Failure;
 
 #[derive(Debug)]
 pub(super) struct RedactedUrl {

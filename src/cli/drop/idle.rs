@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use pgoutbox_admin::drop::{self, DropOptions};
+use pgoutbox_admin::tail::{self, Tail};
+use pgoutbox_config::{Config, PostgresConfig, Secret};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_duration;
+use pgoutbox_relay::source::{Change, Source as _};
+use pgoutbox_report::teardown::DropStep;
 use tokio::time::timeout;
 
-use crate::admin::drop::{self, DropOptions};
-use crate::admin::tail::{self, Tail};
 use crate::cli::runtime;
 use crate::cli::wait::wait_for_delivery;
-use crate::config::{Config, PostgresConfig, Secret};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_duration;
-use crate::relay::source::{Change, Source as _};
-use crate::report::teardown::DropStep;
 
 /// Returns the steps of the drop, or fails if the relay would leave events behind. `period` limits
 /// both the watch for new events and the wait for the delivery of earlier ones.

@@ -4,21 +4,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use pgoutbox_admin::drop::DropOptions;
+use pgoutbox_admin::other_server_warning;
+use pgoutbox_config::{Config, FleetMember};
+use pgoutbox_net::http_client::RelayPeer;
+use pgoutbox_primitives::advice::{PARKED_LIST, RELOAD};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::control::ParkedError;
+use pgoutbox_service::fleet_status::{FleetStatus, MemberState};
 
-use crate::admin::drop::DropOptions;
-use crate::admin::other_server_warning;
 use crate::cli::endpoint::{configured_relay, fetch_status, request_failure, supervisor_url};
 use crate::cli::fleet_endpoint::wait_for_fleet_status;
 use crate::cli::screen::print_note;
 use crate::cli::token::TokenSource;
-use crate::config::{Config, FleetMember};
-use crate::net::http_client::RelayPeer;
-use crate::primitives::advice::{PARKED_LIST, RELOAD};
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
-use crate::primitives::unit::counted;
-use crate::relay::control::ParkedError;
-use crate::service::fleet_status::{FleetStatus, MemberState};
 
 /// How much longer than its `grace_period` a relay may take to stop.
 const STOP_MARGIN: Duration = Duration::from_secs(30);

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use crate::admin::drop::{self, DropOptions};
-use crate::admin::other_server_warning;
+use pgoutbox_admin::drop::{self, DropOptions};
+use pgoutbox_admin::other_server_warning;
+use pgoutbox_config::{Config, PostgresConfig, Secret};
+use pgoutbox_primitives::failure::Failure;
+
 use crate::cli::runtime;
 use crate::cli::screen::print_note;
 use crate::cli::wait::wait_for_delivery;
-use crate::config::{Config, PostgresConfig, Secret};
-use crate::primitives::failure::Failure;
 
 /// Checks that other relays deliver the new events, and waits until this one has delivered the
 /// earlier ones. Returns whether the drop must then be forced, which loses no event any more.

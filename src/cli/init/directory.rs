@@ -10,14 +10,15 @@ use std::env;
 use std::path::Path;
 use std::process::ExitCode;
 
+use pgoutbox_config::{FleetEntry, Secret};
+use pgoutbox_net::http_client::encode_url_component;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+
 use super::{ExistingRowsAction, SetupArgs};
 use crate::cli::directory::{DirectoryReport, RelayStep, member_command, read_relays};
 use crate::cli::screen::print_note;
-use crate::config::{FleetEntry, Secret};
-use crate::net::http_client::encode_url_component;
-use crate::postgres::client::Settings;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// Hands `--url` to the command for one relay. Other users could read it in that command's
 /// arguments, and its standard input is needed for questions.

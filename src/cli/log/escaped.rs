@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use pgoutbox_primitives::terminal::{escape, escape_lines};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::field::{RecordFields, VisitOutput as _};
 use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
@@ -10,7 +11,6 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::plain::PlainFields;
-use crate::primitives::terminal::{escape, escape_lines};
 
 /// Formats the message and the fields of a text line, and then escapes them. [`PlainFields`] leaves
 /// out the empty fields.
@@ -53,11 +53,11 @@ where
 mod tests {
     use std::fs;
 
+    use pgoutbox_primitives::terminal::is_unprintable;
     use serde_json::Value;
     use tempfile::NamedTempFile;
 
     use super::*;
-    use crate::primitives::terminal::is_unprintable;
 
     /// This has a clear-screen sequence, a newline, a C1 control character and a right-to-left
     /// override.

@@ -4,14 +4,15 @@
 //! A [`ParkedEventSummary`] has an event's metadata. A [`ParkedRow`] adds the columns of the
 //! event's row.
 
+use pgoutbox_primitives::advice::{PARKED_RETRY, PARKED_SKIP};
+use pgoutbox_primitives::shell::quote_if_unclear;
+use pgoutbox_primitives::terminal::truncate_with_ellipsis;
+use pgoutbox_primitives::unit::{counted, show_bytes};
+use pgoutbox_relay::parked::{ParkedState, qualified_name};
+use pgoutbox_report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
+use pgoutbox_routing::Destination;
+
 use crate::cli::screen::{StatusLine, Tone};
-use crate::primitives::advice::{PARKED_RETRY, PARKED_SKIP};
-use crate::primitives::shell::quote_if_unclear;
-use crate::primitives::terminal::truncate_with_ellipsis;
-use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::parked::{ParkedState, qualified_name};
-use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
-use crate::routing::Destination;
 
 /// A column's value is truncated to this many characters.
 const MAX_VALUE_CHARS: usize = 300;
@@ -170,8 +171,9 @@ fn suggested_commands(event: &ParkedEventSummary) -> Vec<(&'static str, String)>
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::timestamp::Timestamp;
+
     use super::*;
-    use crate::primitives::timestamp::Timestamp;
 
     fn rejected_event() -> ParkedEventSummary {
         // The times are relative to 2026-01-02T03:04:05Z.

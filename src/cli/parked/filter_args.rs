@@ -5,8 +5,7 @@
 //! change events, so they require at least one option, or an explicit `--all`.
 
 use clap::{ArgGroup, Args};
-
-use crate::relay::parked::ParkedFilter;
+use pgoutbox_relay::parked::ParkedFilter;
 
 /// Selects the parked events to list. An event must match every option, and without options, all
 /// events are listed.

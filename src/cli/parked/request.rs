@@ -5,18 +5,18 @@
 //! `--relay`, the first request is preceded by a check that the right relay answers at the
 //! configured address.
 
+use pgoutbox_config::Config;
+use pgoutbox_net::http_client::{HttpError, RelayPeer};
+use pgoutbox_primitives::advice::PARKED_LIST;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
+use pgoutbox_service::status::StatusSnapshot;
 use tokio::sync::OnceCell;
 
 use crate::cli::endpoint::{configured_relay, fetch_status, relay_at_url, request_failure};
 use crate::cli::identity::ExpectedRelay;
 use crate::cli::token::TokenSource;
-use crate::config::Config;
-use crate::net::http_client::{HttpError, RelayPeer};
-use crate::primitives::advice::PARKED_LIST;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
-use crate::service::status::StatusSnapshot;
 
 /// An HTTP client for all selected shards of a relay.
 #[derive(Clone, Debug)]

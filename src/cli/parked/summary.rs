@@ -6,18 +6,19 @@
 
 use std::collections::{HashMap, HashSet};
 
+use pgoutbox_outbox::INCOMPLETE_ROW_CODE;
+use pgoutbox_primitives::advice::{PARKED_LIST, PARKED_SHOW};
+use pgoutbox_primitives::shell::quote_if_unclear;
+use pgoutbox_primitives::terminal::truncate_with_ellipsis;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{counted, show_seconds};
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_relay::status::state::describe_unbound_keys;
+use pgoutbox_report::parked::ParkedEventSummary;
+
 use super::event::describe_key;
 use super::{QueueIdentity, queue_identity};
 use crate::cli::screen::{StatusLine, Tone};
-use crate::outbox::INCOMPLETE_ROW_CODE;
-use crate::primitives::advice::{PARKED_LIST, PARKED_SHOW};
-use crate::primitives::shell::quote_if_unclear;
-use crate::primitives::terminal::truncate_with_ellipsis;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_seconds};
-use crate::relay::parked::ParkedState;
-use crate::relay::status::state::describe_unbound_keys;
-use crate::report::parked::ParkedEventSummary;
 
 const HEADER: [&str; 5] = ["KEY", "CAUSE", "EVENTS", "AGE", "FIRST EVENT"];
 /// A key or ID in the table is truncated to this many characters.

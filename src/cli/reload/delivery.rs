@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_net::http_client::RelayPeer;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::instances::InstanceState;
+use pgoutbox_relay::status::state::State;
+use pgoutbox_service::status::{InstanceStatus, StatusSnapshot};
 use tokio::time::{Instant, sleep};
 
 use super::POLL_INTERVAL;
 use crate::cli::endpoint::fetch_status;
-use crate::net::http_client::RelayPeer;
-use crate::primitives::failure::Failure;
-use crate::relay::instances::InstanceState;
-use crate::relay::status::state::State;
-use crate::service::status::{InstanceStatus, StatusSnapshot};
 
 /// How long to wait for the entry of another active instance.
 const ACTIVE_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);

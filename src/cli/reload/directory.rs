@@ -9,6 +9,13 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use hyper::StatusCode;
+use pgoutbox_config::{ConfigFile, FLEET_FILE, FleetConfig, FleetDirectory, FleetMember, Secret};
+use pgoutbox_net::http_client::{RelayPeer, encode_url_component};
+use pgoutbox_primitives::advice;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_service::fleet_status::{FleetProblem, FleetStatus, MemberState, MemberStatus};
+use pgoutbox_service::status::ReloadAccepted;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ReloadArgs, parse_response, send_reload_signal};
@@ -19,13 +26,6 @@ use crate::cli::fleet_endpoint::{
 use crate::cli::screen::print_line;
 use crate::cli::token::{PROOF_RETRY_DELAY, PROOF_TIMEOUT, TokenSource, with_token};
 use crate::cli::{output_failure, print_failure};
-use crate::config::{ConfigFile, FLEET_FILE, FleetConfig, FleetDirectory, FleetMember, Secret};
-use crate::net::http_client::{RelayPeer, encode_url_component};
-use crate::primitives::advice;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::service::fleet_status::{FleetProblem, FleetStatus, MemberState, MemberStatus};
-use crate::service::status::ReloadAccepted;
 
 /// The way to reload a directory without a token.
 const SIGNAL_FIX: &str = "run the command on the relays' host, and add `--pid` with the process ID \

@@ -4,16 +4,17 @@
 //! An *entry* of that list names one incomplete key. An entry without a key stands for a whole
 //! table. `ResendJobs` gives access to that list and to the resend jobs in the database.
 
+use pgoutbox_admin::resend::{ResendJobs, ResendOptions, ResendStore as _};
+use pgoutbox_admin::table_filter::unknown_table_failure;
+use pgoutbox_config::Config;
+use pgoutbox_postgres_store::extra_row::incomplete::IncompleteEntry;
+use pgoutbox_primitives::advice::{RESEND, require_reason};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+
 use super::ResendArgs;
-use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore as _};
-use crate::admin::table_filter::unknown_table_failure;
 use crate::cli::output_failure;
 use crate::cli::screen::{print_line, print_note};
-use crate::config::Config;
-use crate::postgres::store::extra_row::incomplete::IncompleteEntry;
-use crate::primitives::advice::{RESEND, require_reason};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 
 impl ResendArgs {
     /// Resends the selected entries, and fails if any stay incomplete. A failed resend does not

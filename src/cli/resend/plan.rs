@@ -3,11 +3,12 @@
 //! The numbers come from the plan's [forecast](super), and take account of a
 //! [redirect](super::redirect) such as `--to-topic`.
 
-use crate::admin::resend::{DestinationCount, ResendForecast, ResendPlan};
+use pgoutbox_admin::resend::{DestinationCount, ResendForecast, ResendPlan};
+use pgoutbox_config::Config;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_routing::{Destination, ResendRedirect};
+
 use crate::cli::screen::{StatusLine, Tone};
-use crate::config::Config;
-use crate::primitives::unit::counted;
-use crate::routing::{Destination, ResendRedirect};
 
 /// How many destinations get a line of their own.
 const MAX_LISTED_DESTINATIONS: usize = 50;

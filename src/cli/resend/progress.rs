@@ -4,18 +4,18 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use pgoutbox_admin::resend::ResendStore;
+use pgoutbox_postgres_jobs::resend::IncompleteStatus;
+use pgoutbox_primitives::advice::{Advice, PARKED_LIST, RESEND};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{counted, show_duration};
+use pgoutbox_report::resend::{ResendProgress, ResendStatus};
 use tokio::time::sleep;
 
 use super::requirement::DeliveryRequirement;
-use crate::admin::resend::ResendStore;
 use crate::cli::output_failure;
 use crate::cli::screen::{Screen, StatusLine, Tone};
-use crate::postgres::jobs::resend::IncompleteStatus;
-use crate::primitives::advice::{Advice, PARKED_LIST, RESEND};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_duration};
-use crate::report::resend::{ResendProgress, ResendStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Without a terminal, the output accumulates, so the progress is printed only once in this many

@@ -4,13 +4,14 @@
 //! Some events that the [forecast](super) expects to be sent (`sendable`) are `uncertain`: the
 //! relay [may still omit them](possible_omission).
 
+use pgoutbox_admin::resend::ResendForecast;
+use pgoutbox_primitives::advice::PARKED_LIST;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::resend::ResendStatus;
+use pgoutbox_routing::ResendRedirect;
+
 use super::plan::{omissions, possible_omission};
-use crate::admin::resend::ResendForecast;
-use crate::primitives::advice::PARKED_LIST;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::report::resend::ResendStatus;
-use crate::routing::ResendRedirect;
 
 /// How many of the selected events must be sent for the command to succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

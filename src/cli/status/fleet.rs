@@ -7,6 +7,11 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
+use pgoutbox_config::{FleetMember, Severity};
+use pgoutbox_net::http_client::RelayPeer;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{counted, show_bytes, show_seconds};
+use pgoutbox_service::fleet_status::{FleetProblem, FleetStatus, MemberState, MemberStatus};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -14,11 +19,6 @@ use super::{Format, SAMPLE_INTERVAL, print_unreachable_line, report_no_answer};
 use crate::cli::fleet_endpoint::{fetch_fleet_status, is_of_directory, other_listener_fix};
 use crate::cli::output_failure;
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
-use crate::config::{FleetMember, Severity};
-use crate::net::http_client::RelayPeer;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{counted, show_bytes, show_seconds};
-use crate::service::fleet_status::{FleetProblem, FleetStatus, MemberState, MemberStatus};
 
 /// What a column shows if the relay has not reported its value.
 const UNKNOWN: &str = "-";

@@ -7,6 +7,14 @@ use std::io;
 use std::process::ExitCode;
 
 use futures_util::future::join_all;
+use pgoutbox_admin::shards::{overview, slot_statistics};
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_store::shards::members::SetStatus;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{counted, show_bytes};
+use pgoutbox_service::status::{
+    Problem, ProblemKind, RankedGaps, ShortView, StatusSnapshot, shard_set_lines, status_lines,
+};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -15,17 +23,9 @@ use super::{
     ExpectedRelay, Format, SAMPLE_INTERVAL, configured_relay, fetch_status, print_unreachable_line,
     report_no_answer,
 };
-use crate::admin::shards::{overview, slot_statistics};
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
 use crate::cli::token::TokenSource;
 use crate::cli::{output_failure, print_failure};
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::store::shards::members::SetStatus;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{counted, show_bytes};
-use crate::service::status::{
-    Problem, ProblemKind, RankedGaps, ShortView, StatusSnapshot, shard_set_lines, status_lines,
-};
 
 /// The status of the whole set, in the form that `--json` prints.
 #[derive(Serialize)]

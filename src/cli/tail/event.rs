@@ -4,21 +4,21 @@
 use std::borrow::Cow;
 
 use clap::Args;
+use pgoutbox_config::{Config, NameRules, PostgresConfig, RejectionPolicy, RouteConfig};
+use pgoutbox_outbox::{OutboxEvent, Role, Transaction};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::terminal::truncate_with_ellipsis;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::show_bytes;
+use pgoutbox_routing::{
+    Destination, Headers, Routed, RoutedEvent, Router, Undeliverable, displayed_payload,
+};
+use pgoutbox_schema::RecordPart;
+use pgoutbox_sink::stdout::JsonLine;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::cli::screen::{StatusLine, Tone};
-use crate::config::{Config, NameRules, PostgresConfig, RejectionPolicy, RouteConfig};
-use crate::outbox::{OutboxEvent, Role, Transaction};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::terminal::truncate_with_ellipsis;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::show_bytes;
-use crate::routing::{
-    Destination, Headers, Routed, RoutedEvent, Router, Undeliverable, displayed_payload,
-};
-use crate::schema::RecordPart;
-use crate::sink::stdout::JsonLine;
 
 /// How much of a payload the text output shows.
 const MAX_PAYLOAD_CHARS: usize = 300;
@@ -298,7 +298,7 @@ fn payload_excerpt(payload: Option<&[u8]>) -> String {
 #[cfg(test)]
 pub(in crate::cli) fn populated_json() -> serde_json::Value {
     let event =
-        crate::sink::stdout::tests::event(/* payload_type */ 0, /* payload */ None);
+        pgoutbox_sink::stdout::example::event(/* payload_type */ 0, /* payload */ None);
     serde_json::json!(SentLine {
         sink: "",
         event: JsonLine(&event),

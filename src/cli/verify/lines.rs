@@ -15,11 +15,12 @@
 //! - `not_read`: the number of events for each sink other than Kafka, which cannot be read back.
 //! - `notes`: the checks that were skipped.
 
+use pgoutbox_admin::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
+use pgoutbox_primitives::advice::PARKED_LIST;
+use pgoutbox_primitives::unit::counted;
+
 use super::receipts;
-use crate::admin::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 use crate::cli::screen::{StatusLine, Tone};
-use crate::primitives::advice::PARKED_LIST;
-use crate::primitives::unit::counted;
 
 /// Returns all lines of the report.
 pub(super) fn format_report(report: &VerifyReport) -> Vec<StatusLine> {

@@ -2,9 +2,10 @@
 //! those that the relay would send. A summary comes first, and then each difference with examples
 //! and the setting that causes it.
 
-use crate::admin::verify::migration::{Difference, DifferenceSummary, MigrationReport};
+use pgoutbox_admin::verify::migration::{Difference, DifferenceSummary, MigrationReport};
+use pgoutbox_primitives::unit::counted;
+
 use crate::cli::screen::{StatusLine, Tone};
-use crate::primitives::unit::counted;
 
 const MAX_EXAMPLES_PER_DIFFERENCE: usize = 3;
 const MAX_TOPICS_PER_LINE: usize = 5;

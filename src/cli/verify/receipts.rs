@@ -2,9 +2,10 @@
 //! missing, and where an earlier configuration sent other events. The module `lines` inserts them
 //! into the report.
 
-use crate::admin::verify::{EarlierDestination, ElsewhereResult, EventsElsewhere, MissingCauses};
+use pgoutbox_admin::verify::{EarlierDestination, ElsewhereResult, EventsElsewhere, MissingCauses};
+use pgoutbox_primitives::unit::counted;
+
 use crate::cli::screen::StatusLine;
-use crate::primitives::unit::counted;
 
 /// The maximum number of earlier destinations in the text output. This limit does not apply to
 /// `--json`.

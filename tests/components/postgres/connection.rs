@@ -4,16 +4,16 @@
 
 mod server_settings;
 mod failover;
-#[cfg(feature = "aws")]
 mod iam;
 mod libpq;
 mod login;
 mod sender_timeout;
 mod tls;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::postgres::{self, Settings as ConnectionSettings, SqlSession};
-use pgoutbox::internals::replication::Connection;
+use pgoutbox_postgres_client as postgres;
+use pgoutbox_postgres_client::{Settings as ConnectionSettings, SqlSession};
+use pgoutbox_postgres_replication::Connection;
+use pgoutbox_primitives::failure::Failure;
 
 use crate::support::{Database, Settings, Sql, Topics, kafka_brokers, wait_until};
 

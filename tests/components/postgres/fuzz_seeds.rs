@@ -11,15 +11,16 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::path::Path;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use pgoutbox::internals::fuzz::NONCE_PLACEHOLDER;
-use pgoutbox::internals::postgres::Settings;
-use pgoutbox::internals::replication::{Connection, Frame, Stream, Window};
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_replication::fuzz::NONCE_PLACEHOLDER;
+use pgoutbox_postgres_replication::{Connection, Frame, Stream};
+use pgoutbox_primitives::window::Window;
 use tokio::task::spawn_blocking;
 
+use crate::common::repo_path;
 use crate::support::{Database, Server};
 
 /// Statements that produce each kind of pgoutput message, with values of many types. One value is
@@ -166,7 +167,7 @@ fn write_seeds(server_bytes: &[u8], name: &str) {
         stream_start += 1 + u32::from_be_bytes(length) as usize;
     }
 
-    let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds");
+    let seeds = repo_path("fuzz/seeds");
     for (folder, part) in
         [("login", &server_bytes[..stream_start]), ("stream", &server_bytes[stream_start..])]
     {

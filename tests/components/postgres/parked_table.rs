@@ -20,15 +20,19 @@ mod values;
 
 use std::sync::Arc;
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::failure::{Failure, FailureClass};
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
-use pgoutbox::internals::parked::{
-    self, EPOCH_LOST, EpochClaim, ParkedEvent, ParkedState, ParkedTotals, Place, Refusal,
-};
-use pgoutbox::internals::postgres::{self, SqlSession, lease};
-use pgoutbox::internals::timestamp::Timestamp;
+use pgoutbox_config::Config;
+use pgoutbox_outbox::Place;
+use pgoutbox_outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
+use pgoutbox_postgres_client as postgres;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_store::lease;
+use pgoutbox_postgres_store::parked;
+use pgoutbox_postgres_store::parked::{EPOCH_LOST, EpochClaim};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState, ParkedTotals, Refusal};
 
 use crate::support::{Database, Relay, Server, Settings, Sql, Topics, kafka_brokers};
 
@@ -98,7 +102,7 @@ impl Fixture {
         max_bytes: usize,
     ) -> Vec<(Vec<ParkedEvent>, Option<Place>)> {
         let source = self.config.source.postgres().unwrap();
-        let catalog = parked::Catalog::of([]);
+        let catalog = Catalog::of([]);
         let pages =
             parked::load(&self.session, SLOT, source, &catalog, first_places, max_rows, max_bytes)
                 .await
@@ -223,7 +227,7 @@ async fn only_the_latest_holder_can_write(server: Server) {
     // The new holder can, and gets the WAL position after its commit.
     let before = fixture.sql().lsn("SELECT pg_current_wal_insert_lsn()").await;
     let position = parked::remove(&other, &next_holder, &[event.place]).await.unwrap();
-    assert!(position > before);
+    assert!(position.as_u64() > before.as_u64());
     assert_eq!(parked::totals(&other, SLOT).await.unwrap(), ParkedTotals::default());
 }
 

@@ -1,6 +1,6 @@
 //! Provides [`SinkDriver`], which runs one real sink without a database, for tests of
 //! broker-specific behavior. It feeds events through the core's lane scheduler, and records the
-//! sink's updates. [`super::conformance`] tests the guarantees with the whole relay.
+//! sink's updates. `tests/it/sink/conformance.rs` tests the guarantees with the whole relay.
 //!
 //! A sink reports an event as *acknowledged* if it was delivered, as *rejected* if it can never be
 //! delivered, and as *returned* if the attempt failed but a retry may succeed.
@@ -10,17 +10,15 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::metrics::{Metrics, SinkMetrics};
-use pgoutbox::internals::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple};
-use pgoutbox::internals::relay::DeliveryQueue;
-use pgoutbox::internals::routing::{
-    ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
-};
-use pgoutbox::internals::sink::{
+use pgoutbox_outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::{Metrics, SinkMetrics};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::core::DeliveryQueue;
+use pgoutbox_routing::{ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex};
+use pgoutbox_sink::{
     DeliveryId, Mailbox, Outcome, Pace, Recall, SessionNews, Sink, SinkClient, SinkUpdate,
 };
-use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::support::with_stall_timeout;

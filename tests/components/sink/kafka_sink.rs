@@ -24,12 +24,12 @@ mod tokens;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use pgoutbox::internals::config::{CreateTopics, KafkaConfig, Secret};
-use pgoutbox::internals::failure::FailureClass;
+use broker::{Broker, Topic};
+use pgoutbox_config::{CreateTopics, KafkaConfig, Secret};
+use pgoutbox_primitives::failure::FailureClass;
+use setup::event;
 
 use crate::sink::driver::Policy;
-use broker::{Broker, Topic};
-use setup::event;
 
 /// A value of this size exceeds the limit of a [`size_limited_topic`].
 const OVERSIZED_BYTES: usize = 3_000;

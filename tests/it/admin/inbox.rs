@@ -9,7 +9,8 @@ use regex::{Captures, Regex};
 use serde_json::json;
 use tokio_postgres::{Client, Error};
 
-use crate::release::deploy::read_repo_file;
+use crate::common::binary;
+use crate::common::read_repo_file;
 use crate::support::{
     Cluster, Database, PrivatePostgres, Relay, Server, Settings, Sql, run_to_end, wait_until,
 };
@@ -27,7 +28,7 @@ pub(crate) fn create_inbox(arguments: &[&str]) -> String {
 }
 
 fn init_inbox_command(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    let mut command = Command::new(binary::program());
     command.args(["init", "--inbox"]).args(arguments);
     command
 }

@@ -7,6 +7,8 @@ use std::{env, fs};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::common::binary;
+
 in_fast_suite!(
     the_configuration_file_may_precede_a_command_or_a_subcommand,
     a_command_without_a_configuration_refuses_a_preceding_file,
@@ -42,7 +44,7 @@ fn run_with_variable(line: &str, variable: Option<&str>) -> Outcome {
         fs::write(directory.path().join(format!("{name}.yaml")), text).unwrap();
     }
 
-    let program = env::var_os("TEST_BIN").unwrap_or(env!("CARGO_BIN_EXE_pgoutbox").into());
+    let program = env::var_os("TEST_BIN").unwrap_or(binary::program().into());
     let mut command = Command::new(program);
     command.current_dir(&directory).args(line.split(' ')).env_remove("PGOUTBOX_CONFIG");
     command.envs(variable.map(|file| ("PGOUTBOX_CONFIG", file)));

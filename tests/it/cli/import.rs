@@ -8,6 +8,8 @@ use std::process::Command;
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
+use crate::common::binary;
+
 in_fast_suite!(flags_select_a_connector_and_supply_its_missing_settings);
 
 /// A connector's JSON, with the placeholder `NAME`. Its password, `hush`, must never be printed.
@@ -17,7 +19,7 @@ const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "Postg
 /// Imports `connectors.json` in `dir` with additional flags, and returns the exit code, stdout and
 /// stderr.
 fn run_import(dir: &Path, flags: &str) -> (Option<i32>, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    let mut command = Command::new(binary::program());
     command.current_dir(dir).args(["import", "debezium", "connectors.json"]);
     let output = command.args(flags.split_whitespace()).output().unwrap();
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
@@ -97,7 +99,7 @@ fn importing_a_cluster_equals_importing_each_connector_apart_from_the_window() {
         assert!(notes.contains(&format!("Wrote relays/{name}.yaml\n{summary}")), "{notes}");
     }
 
-    let mut validate = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    let mut validate = Command::new(binary::program());
     validate.args(["config", "validate", "-c"]).arg(&relays).env("PGPASSWORD", "secret");
     let output = validate.output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -2,13 +2,14 @@
 //! comment, and is valid both with and without that setting.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::release::deploy::read_repo_file;
+use crate::common::REPOSITORY;
+use crate::common::read_repo_file;
+use crate::common::repo_path;
 use crate::support::{Database, Server, Settings};
 
 in_fast_suite!(shipped_files_suggest_retention, generated_files_suggest_retention);
@@ -35,7 +36,7 @@ fn shipped_files_suggest_retention() {
     let values = read_repo_file("deploy/helm/pgoutbox/values.yaml").replace("\n#   ", "\n");
     assert_suggests_retention(text_between(&values, "# config: |\n", "\n\n"));
 
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors")).unwrap() {
+    for entry in fs::read_dir(repo_path("connectors")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         // `debezium` is a folder of Debezium's own connector configurations.
         if name != "debezium" && !CONNECTORS_WITHOUT_SUGGESTION.contains(&name.as_str()) {
@@ -45,7 +46,7 @@ fn shipped_files_suggest_retention() {
 }
 
 async fn generated_files_suggest_retention(server: Server) {
-    let connector = concat!(env!("CARGO_MANIFEST_DIR"), "/connectors/debezium/orders-kafka.json");
+    let connector = &format!("{REPOSITORY}/connectors/debezium/orders-kafka.json");
     assert_suggests_retention(&output_of(&["import", "debezium", connector]));
 
     // The first example is generated for a database that has no tables yet.

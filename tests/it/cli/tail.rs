@@ -8,10 +8,10 @@
 
 use std::process::Output;
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
+use crate::support::Lsn;
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
 in_fast_suite!(tail_shows_new_events_and_needs_no_broker);

@@ -5,10 +5,10 @@
 //! During an outage, the relay starts to park events once its slot retains more WAL than the *WAL
 //! budget*, so that the slot can advance. Once parking is full, the budget's state is `capped`.
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
+use crate::support::Lsn;
 use crate::support::{
     OutageFixture, OutageSink, Relay, Server, Settings, wait_until, wait_while_progressing,
 };

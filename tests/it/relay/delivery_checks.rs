@@ -6,7 +6,6 @@
 //! disturbance: changing partition leaders (`leaders`), an added partition (`partitions`), RabbitMQ
 //! failures (`rabbit`), and a Kafka that stops responding (`unresponsive_kafka`).
 
-#[cfg(feature = "sabotage")]
 mod sabotaged;
 mod leaders;
 mod partitions;

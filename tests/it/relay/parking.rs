@@ -30,7 +30,6 @@ mod removal;
 mod rerouting;
 mod status_column;
 mod converters;
-#[cfg(feature = "sabotage")]
 mod crashes;
 
 use std::collections::HashSet;

@@ -56,18 +56,14 @@ mod status;
 mod figures;
 mod requests;
 mod exact_names;
-#[cfg(feature = "sabotage")]
 mod crashes;
 mod rollout;
-#[cfg(feature = "sabotage")]
 mod making_way;
 mod stored_rows;
 mod trace;
 mod lost_slot;
 mod lease;
-#[cfg(feature = "sabotage")]
 mod panics;
-#[cfg(feature = "sabotage")]
 mod stalled_log;
 
 use serde_json::{Value, json};

@@ -7,10 +7,11 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::common::binary;
+use crate::support::Lsn;
 use crate::support::{
     Database, PrivatePostgres, Refusal, Relay, Server, Settings, Topics, code_spans, kafka_brokers,
     wait_until,
@@ -55,7 +56,7 @@ fn an_invalid_log_filter_is_reported() {
     for (filter, invalid_part) in
         [("loud", "`loud`"), ("info,pgoutbox::relay=trce", "`pgoutbox::relay=trce`")]
     {
-        let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
+        let output = Command::new(binary::program())
             .args(["run", "-c", "nowhere.yaml"])
             .env("PGOUTBOX_LOG", filter)
             .output()
@@ -80,7 +81,7 @@ fn a_closed_output_pipe_causes_no_panic() {
     // Only the write end of the pipe is kept.
     let closed_pipe = || Stdio::from(std::io::pipe().unwrap().1);
     let exit_code = |arguments: &[&str], out: Stdio| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+        let mut command = Command::new(binary::program());
         command.args(arguments).env("PGOUTBOX_LOG", "trace").stdin(Stdio::null());
         command.stdout(out).stderr(closed_pipe()).status().unwrap().code()
     };
@@ -99,7 +100,7 @@ fn a_closed_output_pipe_causes_no_panic() {
 
 /// Runs `command` with the configuration `file`, and returns its exit code and standard error.
 fn run_with_config_file(command: &[&str], file: &str) -> (Option<i32>, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
+    let output = Command::new(binary::program())
         .args(command)
         .args(["-c", file])
         .stdin(Stdio::null())
@@ -158,7 +159,7 @@ async fn a_url_alone_prints_events_from_now_on(server: Server) {
     ] {
         assert_eq!(event[name], value, "{name}");
     }
-    let lsn: pgoutbox::internals::lsn::Lsn = event["lsn"].as_str().unwrap().parse().unwrap();
+    let lsn: crate::support::Lsn = event["lsn"].as_str().unwrap().parse().unwrap();
     assert!(lsn <= database.wal_end().await);
 
     assert!(relay.terminate().await.success());

@@ -17,10 +17,11 @@ use std::fs;
 use regex::Regex;
 use serde_json::json;
 
-use super::deploy::read_repo_file;
 use crate::common::amazon::{DUMMY_AWS_ENVIRONMENT, Emulator, Service};
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
+use crate::common::read_repo_file;
+use crate::common::repo_path;
 use crate::support::{
     Database, QueueKind, Rabbit, RabbitReader, RabbitVersion, Reader, Record, Relay, Server,
     Settings, Topics, kafka_brokers, wait_until,
@@ -61,7 +62,7 @@ examples! {
 
 #[test]
 fn every_file_has_a_test() {
-    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/connectors")).unwrap();
+    let entries = fs::read_dir(repo_path("connectors")).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let files: BTreeSet<_> = names.filter(|name| name.ends_with(".yaml")).collect();
     // `cassandra::commands` tests `cassandra.yaml`.

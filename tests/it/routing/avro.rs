@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::admin::setup::check;
 use crate::admin::verify::verify;
+use crate::common::REPOSITORY;
 use crate::support::{
     Database, PrivateRegistry, Reader, Relay, Server, Settings, Topics, kafka_brokers,
 };
@@ -79,7 +80,7 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     assert!(passed.iter().any(|it| it.contains("2 recent rows passed")), "{passed:?}");
 
     // `check` reports a local schema file that differs from the registered schema.
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas/money.avsc");
+    let file = format!("{REPOSITORY}/tests/schemas/money.avsc");
     check(&settings.clone().with("routes.0.avro.key.file", file))
         .await
         .expect_finding_and_get_fix("error", &["differs from the schema of subject `key`"]);

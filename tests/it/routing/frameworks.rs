@@ -12,6 +12,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use self::cases::Case;
+use crate::common::binary;
 use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
 
 const FRAMEWORKS_PAGE: &str = include_str!("../../../docs/frameworks.md");
@@ -122,7 +123,7 @@ async fn create_database_with_tables(tables: &str) -> Database {
 
 /// Returns the YAML configuration that `pgoutbox init --example` prints for the database.
 fn example_config(database: &Database, arguments: &[&str]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    let mut command = Command::new(binary::program());
     command.args(["init", "--example", "--url", &database.relay_url()]).args(arguments);
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -22,13 +22,13 @@ mod avro;
 use std::fs;
 use std::process::Command;
 
-use serde_json::json;
-use tempfile::NamedTempFile;
-
 use case::Case;
 use fixture::Fixture;
 use record::Outcome;
+use serde_json::json;
+use tempfile::NamedTempFile;
 
+use crate::common::binary;
 use crate::support::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,7 +57,7 @@ fn the_import_reports_every_difference() {
             json!({"database.hostname": "db", "database.user": "u", "database.dbname": "d"});
         let file = NamedTempFile::new().unwrap();
         fs::write(&file, case.connector_config(database).to_string()).unwrap();
-        let mut import = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+        let mut import = Command::new(binary::program());
         let output = import.args(["import", "debezium"]).arg(file.path()).output().unwrap();
         case.unreported_differences(&String::from_utf8(output.stderr).unwrap())
     };

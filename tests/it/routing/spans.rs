@@ -21,6 +21,7 @@ use serde_json::json;
 use crate::common::collector::MockCollector;
 use crate::common::port::free_port;
 use crate::common::process::{Process, command};
+use crate::common::repo_path;
 use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
 };
@@ -58,7 +59,7 @@ async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
 async fn the_collectors_receiver_accepts_the_spans() {
     let address = format!("127.0.0.1:{}", free_port());
     let log = tempfile::NamedTempFile::new().unwrap();
-    let mut program = command(concat!(env!("CARGO_MANIFEST_DIR"), "/target/collector"));
+    let mut program = command(repo_path("target/collector"));
     program.arg(&address);
     let mut collector = Process::start(program, log.path());
     collector.wait_ready(async |log: &str| log.contains("ready")).await;

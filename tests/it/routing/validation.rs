@@ -7,6 +7,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use crate::admin::setup::check;
+use crate::common::REPOSITORY;
 use crate::support::{Database, Relay, Server, Settings};
 
 in_fast_suite!(
@@ -48,7 +49,7 @@ async fn an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected(se
 }
 
 fn config_test_applies_local_schemas_offline() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas");
+    let folder = format!("{REPOSITORY}/tests/schemas");
     let file = NamedTempFile::new().unwrap();
     let case = |payload, expect| json!({"name": "case", "row": {"id": 1, "aggregate_type": "a", "aggregate_id": "k", "payload": payload}, "expect": expect});
     // The schema `order.avsc` has a long `n` and an optional `total`.

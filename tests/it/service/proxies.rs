@@ -9,6 +9,7 @@ use std::process::Stdio;
 use serde_json::json;
 use tokio::process::Command;
 
+use crate::common::binary;
 use crate::support::{Certificates, HttpMock, free_port};
 
 /// Runs `pgoutbox` with trace logging and no other variables than `environment`, and returns its
@@ -26,7 +27,7 @@ async fn run_with_environment(
     });
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, config.to_string()).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    let mut command = Command::new(binary::program());
     command.args(arguments).arg("-c").arg(file.path()).stdin(Stdio::null());
     command.env_clear().env("PGOUTBOX_LOG", "trace").envs(environment.iter().copied());
     let output = command.output().await.unwrap();

@@ -11,6 +11,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 
+use crate::common::binary;
 use crate::support::{Database, Process, Relay, Server, Settings, wait_until};
 
 in_fast_suite!(a_relay_that_streams_is_shown_and_ready);
@@ -239,7 +240,7 @@ fn status_on_terminal(settings: &Settings, options: &str) -> Command {
     let file = std::env::temp_dir().join(format!("status-{}.yaml", settings.http_port()));
     std::fs::write(&file, settings.text()).unwrap();
     let file = file.display();
-    let program = env!("CARGO_BIN_EXE_pgoutbox");
+    let program = binary::program();
     let shell =
         format!("stty columns 120 rows 60 && exec '{program}' status -c '{file}' {options}");
     let mut script = Command::new("script");
@@ -314,7 +315,7 @@ async fn watch_keeps_the_state_visible_on_a_small_terminal(server: Server) {
     let (_database, settings) = set_up_outbox(server).await;
     let mut relay = Relay::streaming(&settings).await;
     let url = format!("http://127.0.0.1:{}", settings.http_port());
-    let program = env!("CARGO_BIN_EXE_pgoutbox");
+    let program = binary::program();
     let shell =
         format!("stty columns 30 rows 5 && exec '{program}' status --watch --verbose --url {url}");
     let mut terminal = Command::new("script");
@@ -357,7 +358,7 @@ impl Watch {
     /// Starts the command with a pipe as its standard output.
     fn start(settings: &Settings) -> Self {
         let url = format!("http://127.0.0.1:{}", settings.http_port());
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+        let mut command = Command::new(binary::program());
         Self::spawn(command.args(["status", "--watch", "--url", &url]))
     }
 

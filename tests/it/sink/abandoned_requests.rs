@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::outbox::{SinkOutbox, event_number_in};
+use crate::support::sink_outbox::{SinkOutbox, event_number_in};
 use crate::support::{Proxy, Relay, Settings, Topics, kafka_brokers, with_stall_timeout};
 
 /// A webhook whose requests the test answers itself.

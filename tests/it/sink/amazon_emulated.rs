@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
 use crate::common::amazon::{Emulator, Service};
+use crate::support::sink_outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
 use crate::support::{Proxy, Relay, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,12 +8,12 @@ mod limits;
 mod commands;
 
 use serde_json::{Value, json};
-
-use super::outbox::SinkOutbox;
-use crate::common::amazon::{DUMMY_AWS_ENVIRONMENT, Service};
-use crate::support::{Database, Server};
 use server::ScriptedServer;
 use wire::ACCOUNT;
+
+use crate::common::amazon::{DUMMY_AWS_ENVIRONMENT, Service};
+use crate::support::sink_outbox::SinkOutbox;
+use crate::support::{Database, Server};
 
 /// The queue or topic to which [`set_up`] routes every event.
 const ORDERS: &str = "order.fifo";

@@ -9,10 +9,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::amazon_emulated;
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox};
 use crate::common::amazon::{Emulator, Service};
 use crate::common::nats::NatsServer;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
+use crate::support::sink_outbox::{
+    SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox,
+};
 use crate::support::{
     Proxy, QueueKind, Rabbit, RabbitReader, RabbitVersion, Reader, Relay, Topics, kafka_brokers,
     skip_parked, wait_until,

@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::json;
 
 use super::http::{set_up_webhook, webhook_sink};
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox};
 use crate::common::webhook_server::{HANG, WebhookServer};
+use crate::support::sink_outbox::{
+    SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox,
+};
 use crate::support::{
     Browser, KafkaOptions, PrivateKafka, Reader, Relay, Topics, kafka_brokers, kafka_libraries,
     wait_until,

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use super::outbox::{SinkOutbox, event_number_in, run_pgoutbox};
 use crate::common::nginx::Nginx;
 use crate::common::webhook_server::{HANG, SIGNING_SECRET, WebhookServer};
+use crate::support::sink_outbox::{SinkOutbox, event_number_in, run_pgoutbox};
 use crate::support::{Certificates, Relay, run_parked_ok, wait_until, with_stall_timeout};
 
 /// Starts a webhook receiver, and creates an outbox that delivers to it with the single `route`.

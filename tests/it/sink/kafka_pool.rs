@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
 use crate::common::proxy::Proxy;
+use crate::support::sink_outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
 use crate::support::{
     KafkaListener, KafkaOptions, PrivateKafka, Reader, Relay, TokenCheck, TokenServer, Topics,
     kafka_brokers, wait_until,

@@ -4,7 +4,6 @@
 //! The outbox is polled, so an event's time is its row's `created_at`. A *late* record has the send
 //! time as its timestamp, and the row's time in a header.
 
-use pgoutbox::internals::timestamp::Timestamp;
 use serde_json::json;
 
 use crate::admin::verify::verify;
@@ -27,7 +26,7 @@ async fn is_sent_late(
     topic_suffix: &str,
     age_minutes: i64,
 ) -> bool {
-    let now_ms = Timestamp::now().as_micros() / 1000;
+    let now_ms = time::OffsetDateTime::now_utc().unix_timestamp() * 1000;
     let created_ms = now_ms - age_minutes * 60_000;
     let insert = format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)

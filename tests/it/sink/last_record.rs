@@ -22,10 +22,10 @@ use serde_json::json;
 use tokio::join;
 
 use super::http::webhook_sink;
-use super::outbox::{SinkOutbox, event_number_in};
 use crate::common::mock_registry::MockRegistry;
 use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{HANG, WebhookServer};
+use crate::support::sink_outbox::{SinkOutbox, event_number_in};
 use crate::support::{Database, PrivatePostgres, Relay, Server, run_parked_ok, wait_until};
 
 const ADD_XID_COLUMN: &str =

@@ -7,10 +7,12 @@
 
 use serde_json::json;
 
-use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox};
 use crate::admin::setup::check;
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
+use crate::support::sink_outbox::{
+    SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox,
+};
 use crate::support::{Browser, Certificates, Relay, free_port, run_parked_ok, wait_until};
 
 /// The number of messages to skip in order to read a whole stream.

@@ -29,13 +29,11 @@ mod judge;
 mod kafka;
 mod rabbit;
 
-pub(crate) use history::{Event, History};
-pub(crate) use judge::{Content, Delivery, ExpectedMessage, Report, judge};
-pub(crate) use kafka::{
-    deliveries_from_records, expected_in_topic, judge_topics, read_all_committed,
-};
-pub(crate) use rabbit::{
+pub use history::{Event, History};
+pub use judge::{Content, Delivery, ExpectedMessage, Report, judge};
+pub use kafka::{deliveries_from_records, expected_in_topic, judge_topics, read_all_committed};
+pub use rabbit::{
     deliveries_from_messages, expected_in_queue, expected_with_routing_key, judge_queues,
     read_expected_messages, read_queues,
 };
-pub(crate) use workload::{RunningWorkload, Workload};
+pub use workload::{RunningWorkload, Workload};

@@ -16,32 +16,41 @@
 //! | `collector`, `mock_registry`, `webhook_server` | Mocks of an OpenTelemetry collector, a schema registry and a webhook receiver |
 //! | `received` | The type of a message that a test has received from the webhook sink or the NATS sink |
 
-#![allow(
-    dead_code,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stderr,
-    reason = "each test binary uses a part, and a broken helper panics"
-)]
+pub mod port;
+pub mod log;
+pub mod shared_servers;
+pub mod process;
+pub mod http;
+pub mod packet_filter;
+pub mod proxy;
+pub mod namespace;
+pub mod postgres;
+pub mod binary;
+pub mod blocking;
+pub mod collector;
+pub mod mock_registry;
+pub mod received;
+pub mod nats;
+pub mod amazon;
+pub mod nginx;
+pub mod webhook_server;
 
-pub(crate) mod port;
-pub(crate) mod log;
-pub(crate) mod shared_servers;
-pub(crate) mod process;
-pub(crate) mod http;
-pub(crate) mod packet_filter;
-pub(crate) mod proxy;
-pub(crate) mod namespace;
-pub(crate) mod postgres;
-pub(crate) mod binary;
-pub(crate) mod blocking;
-pub(crate) mod collector;
-pub(crate) mod mock_registry;
-pub(crate) mod received;
-#[cfg(feature = "nats")]
-pub(crate) mod nats;
-pub(crate) mod amazon;
-pub(crate) mod nginx;
-pub(crate) mod webhook_server;
+use std::fs;
+use std::path::{Path, PathBuf};
 
-pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// The repository's root.
+pub const REPOSITORY: &str = {
+    let package = env!("CARGO_MANIFEST_DIR");
+    package.split_at(package.len() - "/tests/kit".len()).0
+};
+
+/// Returns the absolute path of `name`, which is relative to the repository's root.
+pub fn repo_path(name: impl AsRef<Path>) -> PathBuf {
+    Path::new(REPOSITORY).join(name)
+}
+
+pub fn read_repo_file(name: &str) -> String {
+    fs::read_to_string(repo_path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}

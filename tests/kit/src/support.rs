@@ -18,6 +18,8 @@
 //! | `Refusal`, `code_spans` | The error and fix of a relay that refuses to start, and the parts of a fix between backticks |
 //! | `TokenServer`, `TokenCheck` | An OAuth token endpoint, and how a Kafka broker validates its tokens |
 //! | `USER`, `PASSWORD` | The credentials of a private Alertmanager |
+//! | `sink_outbox` | An outbox table, and a configuration with one sink |
+//! | `markdown`, `surface_list` | Readers of the manual, and of the lists in `tests/surface` |
 //! | `small_unless_soak` | Chooses between a workload's normal size and its size in a soak run |
 //!
 //! Servers run as the *server account*, which is an unprivileged user if the tests run as root, and
@@ -26,6 +28,7 @@
 //! A wait such as `wait_while_progressing` repeats its closure until that returns `Ok`. An `Err`
 //! holds the progress so far, and the wait times out only once that value stops changing.
 
+mod lsn;
 mod versions;
 mod wait;
 mod services;
@@ -53,7 +56,6 @@ mod private_registry;
 mod private_pooler;
 mod webhook;
 mod http_mock;
-#[expect(dead_code, reason = "only the benchmark starts brokers of its own")]
 mod outage;
 mod browser;
 mod settings;
@@ -65,56 +67,61 @@ mod refusal;
 mod help;
 mod parked;
 mod quick;
+pub mod sink_outbox;
+pub mod markdown;
+pub mod surface_list;
 
-pub(crate) use browser::{Browser, Screen};
-pub(crate) use certificates::Certificates;
-pub(crate) use cluster::{Cluster, Sql};
-pub(crate) use database::Database;
-pub(crate) use fleet::{Fleet, FleetFiles};
-pub(crate) use help::commands_in_help;
-pub(crate) use http_mock::HttpMock;
-pub(crate) use kafka_connect::KafkaConnect;
-pub(crate) use kafka_proxy::{GatewayRule, KafkaFaults, KafkaProxy, ResponseDamage};
-pub(crate) use keyspace::{Keyspace, OutboxRow};
-pub(crate) use outage::{OutageFixture, OutageSink};
-pub(crate) use parked::{list_parked, run_parked, run_parked_ok, skip_parked};
-pub(crate) use pool::{Lent, Pool};
-pub(crate) use private_alertmanager::{PASSWORD, PrivateAlertmanager, USER};
-pub(crate) use private_cassandra::PrivateCassandra;
-pub(crate) use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka, TokenCheck};
-pub(crate) use private_pooler::PrivatePooler;
-pub(crate) use private_postgres::PrivatePostgres;
-pub(crate) use private_rabbit::PrivateRabbit;
-pub(crate) use private_registry::PrivateRegistry;
-pub(crate) use quick::QuickTest;
-pub(crate) use rabbit::{EXCHANGE, QueueKind, Rabbit};
-pub(crate) use rabbit_message::Message;
-pub(crate) use rabbit_reader::RabbitReader;
-pub(crate) use reader::{ORIGINAL_TIMESTAMP_HEADER, Reader, Record, deduplicated_texts};
-pub(crate) use refusal::{Refusal, code_spans};
-pub(crate) use relay::Relay;
-pub(crate) use services::{
-    RabbitVersion, Server, cassandra_node, java, kafka_arguments, kafka_brokers, kafka_libraries,
-    postgres_client,
+pub use browser::{Browser, Screen};
+pub use certificates::Certificates;
+pub use cluster::{Cluster, Sql};
+pub use database::Database;
+pub use fleet::{Fleet, FleetFiles};
+pub use help::commands_in_help;
+pub use http_mock::HttpMock;
+pub use kafka_connect::KafkaConnect;
+pub use kafka_proxy::{GatewayRule, KafkaFaults, KafkaProxy, ResponseDamage};
+pub use keyspace::{Keyspace, OutboxRow};
+pub use lsn::Lsn;
+pub use outage::{OutageFixture, OutageSink};
+pub use parked::{list_parked, run_parked, run_parked_ok, skip_parked};
+pub use pool::{Lent, Pool};
+pub use private_alertmanager::{PASSWORD, PrivateAlertmanager, USER};
+pub use private_cassandra::PrivateCassandra;
+pub use private_kafka::{KafkaListener, KafkaOptions, PrivateKafka, TokenCheck};
+pub use private_pooler::PrivatePooler;
+pub use private_postgres::PrivatePostgres;
+pub use private_rabbit::PrivateRabbit;
+pub use private_registry::PrivateRegistry;
+pub use quick::QuickTest;
+pub use rabbit::{EXCHANGE, QueueKind, Rabbit};
+pub use rabbit_message::Message;
+pub use rabbit_reader::RabbitReader;
+pub use reader::{ORIGINAL_TIMESTAMP_HEADER, Reader, Record, deduplicated_texts};
+pub use refusal::{Refusal, code_spans};
+pub use relay::Relay;
+pub use services::{
+    RabbitVersion, Server, cassandra_node, debezium_libraries, java, kafka_arguments,
+    kafka_brokers, kafka_libraries, postgres_client,
 };
-pub(crate) use settings::Settings;
-pub(crate) use token_server::TokenServer;
-pub(crate) use topic::Topics;
-pub(crate) use valgrind::RelayUnderValgrind;
-pub(crate) use versions::{is_soak, small_unless_soak, versions_of};
-pub(crate) use wait::{
+pub use settings::Settings;
+pub use token_server::TokenServer;
+pub use topic::Topics;
+pub use valgrind::RelayUnderValgrind;
+pub use versions::{is_soak, small_unless_soak, versions_of};
+pub use wait::{
     WaitTimer, wait_until, wait_until_blocking, wait_while_progressing, with_stall_timeout,
 };
-pub(crate) use webhook::Webhook;
+pub use webhook::Webhook;
 
-pub(crate) use crate::common::port::free_port;
-pub(crate) use crate::common::process::{Process, children_of, run as run_to_end};
-pub(crate) use crate::common::proxy::Proxy;
-pub(crate) use crate::common::{http, log};
+pub use crate::common::port::free_port;
+pub use crate::common::process::{Process, children_of, run as run_to_end};
+pub use crate::common::proxy::Proxy;
+pub use crate::common::{http, log};
 
 /// Registers each function as the test `name::quick`, which `make test` runs. Every other test of
-/// this binary belongs to `make test-slow`. The function takes a [`Server`], a [`RabbitVersion`] or
+/// its program belongs to `make test-slow`. The function takes a [`Server`], a [`RabbitVersion`] or
 /// nothing.
+#[macro_export]
 macro_rules! in_fast_suite {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -122,7 +129,7 @@ macro_rules! in_fast_suite {
             async fn quick() {
                 // `QuickTest` is implemented for each of the three signatures, and passes the
                 // argument that the function needs.
-                crate::support::QuickTest::run(super::$name).await;
+                $crate::support::QuickTest::run(super::$name).await;
             }
         })+
     };
@@ -131,12 +138,13 @@ macro_rules! in_fast_suite {
 /// Registers each `async fn name(server: Server)` as the test `name::postgres`. It runs on either
 /// the oldest or the newest PostgreSQL, which [`versions_of`] chooses by the test's name. A soak
 /// run uses both.
+#[macro_export]
 macro_rules! on_postgres {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
             #[tokio::test(flavor = "multi_thread")]
             async fn postgres() {
-                for server in crate::support::versions_of(stringify!($name), crate::support::Server::BOTH) {
+                for server in $crate::support::versions_of(stringify!($name), $crate::support::Server::BOTH) {
                     eprintln!("on {server:?}");
                     super::$name(server).await;
                 }
@@ -148,12 +156,13 @@ macro_rules! on_postgres {
 /// Registers each `async fn name(version: RabbitVersion)` as the test `name::rabbitmq`. It runs on
 /// either the oldest or the newest RabbitMQ, which [`versions_of`] chooses by the test's name. A
 /// soak run uses both.
+#[macro_export]
 macro_rules! on_rabbitmq {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
             #[tokio::test(flavor = "multi_thread")]
             async fn rabbitmq() {
-                for version in crate::support::versions_of(stringify!($name), crate::support::RabbitVersion::BOTH) {
+                for version in $crate::support::versions_of(stringify!($name), $crate::support::RabbitVersion::BOTH) {
                     eprintln!("on {version:?}");
                     super::$name(version).await;
                 }
@@ -164,10 +173,11 @@ macro_rules! on_rabbitmq {
 
 /// Registers each `async fn name(server: Server)` as two tests, `name::oldest` and `name::newest`.
 /// Use it for behavior that differs between PostgreSQL versions.
+#[macro_export]
 macro_rules! on_each_postgres {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
-            use crate::support::Server;
+            use $crate::support::Server;
 
             #[tokio::test(flavor = "multi_thread")]
             async fn oldest() {
@@ -184,10 +194,11 @@ macro_rules! on_each_postgres {
 
 /// Registers each `async fn name(version: RabbitVersion)` as two tests, `name::oldest` and
 /// `name::newest`. Use it for behavior that differs between RabbitMQ versions.
+#[macro_export]
 macro_rules! on_each_rabbitmq {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
-            use crate::support::RabbitVersion;
+            use $crate::support::RabbitVersion;
 
             #[tokio::test(flavor = "multi_thread")]
             async fn oldest() {

@@ -6,12 +6,14 @@
 
 use std::sync::Arc;
 
-use pgoutbox::internals::cassandra::{
-    Client, Lease, LeaseRow, ParkedStore, StatePartition, schema,
-};
-use pgoutbox::internals::config::{Config, SourceConfig};
-use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
+use pgoutbox_cassandra::client::Client;
+use pgoutbox_cassandra::schema;
+use pgoutbox_cassandra::store::lease::{Lease, LeaseRow};
+use pgoutbox_cassandra::store::parked::ParkedStore;
+use pgoutbox_cassandra::store::table::StatePartition;
+use pgoutbox_config::{Config, SourceConfig};
+use pgoutbox_outbox::Position;
+use pgoutbox_relay::store::{Store, StoreAnswer, StoreContent, StoreJob};
 use tokio::sync::{Mutex, OnceCell};
 
 use super::subjects::StoreUnderTest;

@@ -6,11 +6,13 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use futures_util::FutureExt as _;
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::parked::EpochClaim;
-use pgoutbox::internals::postgres::{self, Connector, Settings, SqlSession};
-use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client as postgres;
+use pgoutbox_postgres_client::{Connector, Settings, SqlSession};
+use pgoutbox_postgres_store::parked::EpochClaim;
+use pgoutbox_postgres_store::session::worker;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::store::{Store, StoreAnswer, StoreContent, StoreJob};
 
 use crate::fixtures;
 use crate::source::Wal;
@@ -131,11 +133,11 @@ impl StoreUnderTest for Postgres {
         let extra_settings = &[];
         let config = fixtures::config(extra_settings).postgres().unwrap();
         let start = Lsn::new(start);
-        let content = postgres::store::read_content(&self.session, &claim, start).await.unwrap();
+        let content = worker::read_content(&self.session, &claim, start).await.unwrap();
         let connector = Connector::new(&config, &self.settings);
         let receipt_writer = None;
         let offset_scan = None;
-        let worker = postgres::store::start(
+        let worker = worker::start(
             &connector,
             config.source,
             claim,

@@ -10,13 +10,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::outbox::{Position, Transaction};
-use pgoutbox::internals::parked::CopyFilter;
-use pgoutbox::internals::progress::{
-    BackfillCursor, BackfillPhase, Catalog, Progress, Repair, SessionAction, State, Table, digest,
-};
-use pgoutbox::internals::relay::{Change, ReadFrom};
+use pgoutbox_config::Config;
+use pgoutbox_outbox::{Position, Transaction};
+use pgoutbox_postgres_state::{BackfillCursor, BackfillPhase, Repair, SessionAction, State};
+use pgoutbox_postgres_store::parked::CopyFilter;
+use pgoutbox_postgres_table::{Catalog, Progress, Table, digest};
+use pgoutbox_relay::source::{Change, ReadFrom};
 
 use super::actions::{RowKind, TableId};
 use super::checks::{Reached, row_id};

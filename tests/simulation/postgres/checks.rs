@@ -6,7 +6,7 @@
 //! `server.data` is the database's current content, including the IDs of the deleted rows.
 //! `last_records` has the row that was delivered last for each table and key.
 
-use pgoutbox::internals::parked::{ParkedEvent, ParkedState};
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState};
 
 use super::actions::{RowKind, TableId};
 use super::server::RowId;

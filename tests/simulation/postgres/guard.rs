@@ -7,13 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::parked::EPOCH_LOST;
-use pgoutbox::internals::progress::{
-    Effects, Input, OwnTransactions, OwnedState, Permit, Protocol, Query, ReaderProgress, Response,
-    ServerRun, SlotSample, Tracker, TrackerConfig, Urgency, WalSnapshot,
+use pgoutbox_postgres_source::progress::{
+    Effects, Input, OwnedState, Permit, Protocol, Query, ReaderProgress, Response, SlotSample,
+    Tracker, TrackerConfig, Urgency, WalSnapshot,
 };
+use pgoutbox_postgres_store::OwnTransactions;
+use pgoutbox_postgres_store::parked::EPOCH_LOST;
+use pgoutbox_postgres_table::ServerRun;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 
 use super::actions::{Execution, TableId};
 use super::checks::Reached;

@@ -8,12 +8,10 @@
 
 use std::rc::Rc;
 
-use pgoutbox::internals::parked::Place;
-use pgoutbox::internals::progress::{
-    Exemption, LossCause, ReceiptHorizon, ReceiptLoss, Source, State,
-};
-use pgoutbox::internals::relay::ReceiptBatch;
-use pgoutbox::internals::timestamp::Timestamp;
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_state::{Exemption, LossCause, ReceiptHorizon, ReceiptLoss, Source, State};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptBatch;
 
 use super::checks::{Reached, row_id};
 use super::server::{Change, RowId};

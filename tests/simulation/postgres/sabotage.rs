@@ -18,7 +18,7 @@
 //! makes a transaction so large that it is streamed before its commit. `Unrelated` commits outside
 //! the outbox tables, and `FailReceipts` fails the next write of receipts.
 
-use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
+use pgoutbox_primitives::sabotage::{Fault, THREAD_FAULT};
 
 use super::actions::Action::{self, *};
 use super::actions::Execution::*;

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::progress::{Catalog, Table};
+use pgoutbox_config::Config;
+use pgoutbox_postgres_table::{Catalog, Table};
 use serde_json::json;
 
 use super::actions::TableId;

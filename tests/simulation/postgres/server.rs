@@ -10,11 +10,13 @@
 
 use std::rc::Rc;
 
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::outbox::OutboxEvent;
-use pgoutbox::internals::progress::{
-    Identity, PgSnapshot, Progress, ServerRun, State, Table, Writer, untagged,
-};
+use pgoutbox_outbox::OutboxEvent;
+use pgoutbox_postgres_replication::Identity;
+use pgoutbox_postgres_replication::slot::untagged;
+use pgoutbox_postgres_source::progress::Writer;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{PgSnapshot, Progress, ServerRun, Table};
+use pgoutbox_primitives::lsn::Lsn;
 
 use super::actions::{CONNECTION_COUNT, Connection, RowKind, TableId};
 use super::schema::Definition;

@@ -13,14 +13,16 @@ use std::collections::VecDeque;
 use std::iter;
 use std::rc::Rc;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::progress::{self, GapGuard, Repair, untagged};
-use pgoutbox::internals::relay::{
-    Batch, Change, Core, Effects, Health, Input, SessionEnd, StoreAnswer, StoreJob,
-};
-use pgoutbox::internals::replication::Window;
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_replication::slot::untagged;
+use pgoutbox_postgres_state::SessionAction;
+use pgoutbox_postgres_state::{GapGuard, Repair};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::core::{Core, Effects, Input, SessionEnd};
+use pgoutbox_relay::source::{Batch, Change, Health};
+use pgoutbox_relay::store::{StoreAnswer, StoreJob};
 
 use super::actions::{Action, Execution, TableId};
 use super::backfill::Backfill;
@@ -84,7 +86,7 @@ pub struct Session<'a, 'h> {
     window: Window,
     source: Source,
     /// Whether this session streams, backfills, or empties the slot before a switch to polling.
-    mode: progress::SessionAction,
+    mode: SessionAction,
     /// Detects that another session has taken over, or that the server has restarted.
     fence: Fence,
     /// The session's right to write to the in-memory store.
@@ -107,9 +109,9 @@ impl Log for Barrier {
 impl Barrier {
     /// Returns the end of the WAL after the next store job, which adds one record if `is_write`.
     /// Only an ordinary streaming session waits for barriers, so the others get position zero.
-    fn for_next_job(action: progress::SessionAction, world: &World<'_>, is_write: bool) -> Self {
+    fn for_next_job(action: SessionAction, world: &World<'_>, is_write: bool) -> Self {
         let end = server::record_lsn(world.server.wal.len() + usize::from(is_write));
-        Self(if action == progress::SessionAction::Stream { end } else { Lsn::ZERO }.into())
+        Self(if action == SessionAction::Stream { end } else { Lsn::ZERO }.into())
     }
 }
 
@@ -343,7 +345,7 @@ impl Session<'_, '_> {
                     &job,
                     &mut Barrier::for_next_job(self.mode, self.world, is_write(&job)),
                 );
-                let is_backfill = self.mode == progress::SessionAction::Backfill;
+                let is_backfill = self.mode == SessionAction::Backfill;
                 self.world.coverage.record_if(
                     Reached::BackfillParked,
                     is_backfill && matches!(job, StoreJob::Park(_)),
@@ -389,7 +391,7 @@ impl Session<'_, '_> {
         let reasons = [
             (!is_idle, "the relay keeps writing"),
             (
-                self.mode != progress::SessionAction::Stream || !self.core.is_running(),
+                self.mode != SessionAction::Stream || !self.core.is_running(),
                 "the session does not end",
             ),
             (

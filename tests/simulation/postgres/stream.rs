@@ -11,12 +11,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::outbox::Transaction;
-use pgoutbox::internals::pgoutput::Streamed;
-use pgoutbox::internals::progress::{Protocol, SendableCommits, StreamState, Table, untagged};
-use pgoutbox::internals::relay::{Change, ReadFrom};
+use pgoutbox_outbox::Transaction;
+use pgoutbox_postgres_replication::pgoutput::Streamed;
+use pgoutbox_postgres_replication::slot::untagged;
+use pgoutbox_postgres_source::progress::{Protocol, SendableCommits, StreamState};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::source::{Change, ReadFrom};
 
 use super::actions::TableId;
 use super::checks::Reached;

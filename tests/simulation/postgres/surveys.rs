@@ -8,12 +8,13 @@
 
 use std::sync::Arc;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::progress::{
-    BackfillExtent, BackfillHazard, Progress, State, Survey, SurveyGoal, SurveyOutcome,
-    SurveyRequest, SurveyStep, Table, digest,
+use pgoutbox_postgres_source::progress::{
+    Survey, SurveyGoal, SurveyOutcome, SurveyRequest, SurveyStep,
 };
+use pgoutbox_postgres_state::{BackfillExtent, BackfillHazard, State};
+use pgoutbox_postgres_table::{Progress, Table, digest};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 
 use super::actions::{RowKind, TableId};
 use super::checks::Reached;

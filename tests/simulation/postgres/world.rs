@@ -17,13 +17,14 @@ use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::progress::{
-    Catalog, DiscardedReceipts, Progress, Repair, ServerRun, Source, State, StreamPosition,
-};
-use pgoutbox::internals::relay::{Dispatch, Journal, Now, Pipeline};
-use pgoutbox::internals::sink::Sink;
-use pgoutbox::internals::timestamp::Timestamp;
+use pgoutbox_postgres_state::{Repair, Source, State, StreamPosition};
+use pgoutbox_postgres_store::receipts::DiscardedReceipts;
+use pgoutbox_postgres_table::{Catalog, Progress, ServerRun};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::core::{Dispatch, Now, Pipeline};
+use pgoutbox_relay::status::journal::Journal;
+use pgoutbox_sink::Sink;
 use tokio::time::Instant;
 
 use super::actions::{Action, RowKind, TableId};

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::resend::{ResendStep, RowList};
+use pgoutbox_postgres_jobs::resend::machine::{ResendStep, RowList};
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use crate::actions::Setting;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::relay::BudgetState;
+use pgoutbox_relay::status::state::BudgetState;
 
 use super::Session;
 use crate::actions::{Action, Broker, Kind, Setting, TOPIC_COUNT};

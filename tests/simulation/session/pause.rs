@@ -1,7 +1,8 @@
 //! Runs the actions `Pause` and `Resume` of a simulated session, and checks that a paused sink is
 //! handed no event.
 
-use pgoutbox::internals::relay::{Input, PausedSink};
+use pgoutbox_relay::core::Input;
+use pgoutbox_relay::pause::PausedSink;
 
 use super::Session;
 use crate::actions::Broker;

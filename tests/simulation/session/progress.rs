@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgoutbox::internals::relay::TICK_INTERVAL;
+use pgoutbox_relay::core::TICK_INTERVAL;
 
 use super::Session;
 use crate::actions::{Action, Key};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::relay::TICK_INTERVAL;
+use pgoutbox_relay::core::TICK_INTERVAL;
 
 use super::{Exit, Session};
 use crate::actions::{Action, Broker, Loss};

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::relay::{Health, Input, TICK_INTERVAL};
+use pgoutbox_relay::core::{Input, TICK_INTERVAL};
+use pgoutbox_relay::source::Health;
 
 use super::Session;
 use crate::actions::{Action, Broker, Degradation, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};

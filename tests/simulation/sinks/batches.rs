@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use pgoutbox::internals::sink::kafka::pipelining::{
+use pgoutbox_sink::{DeliveryId, Lane, Outcome, Pace};
+use pgoutbox_sink_kafka::pipelining::{
     BatchLimit, PartitionPipelines, ProducerExpiry, RecordSummary, ReportVerdict,
 };
-use pgoutbox::internals::sink::{DeliveryId, Lane, Outcome, Pace};
 
 use super::{Client, Observation};
 use crate::actions::{BatchError, Broker};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::failure::{Failure, FailureKind, FailureScope};
-use pgoutbox::internals::sink::{Outcome, Pace, SinkUpdate};
+use pgoutbox_primitives::failure::{Failure, FailureKind, FailureScope};
+use pgoutbox_sink::{Outcome, Pace, SinkUpdate};
 
 use super::{Client, InFlight, MAX_MESSAGES_IN_FLIGHT, Message, Observation};
 use crate::actions::{Broker, Degradation};

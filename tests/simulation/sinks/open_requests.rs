@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::sink::{DeliveryId, Lane};
+use pgoutbox_sink::{DeliveryId, Lane};
 
 use super::RESPONSE_TIMEOUT;
 

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgoutbox::internals::sink::Lane;
-use pgoutbox::internals::sink::kafka::tails::ReadRequest;
+use pgoutbox_sink::Lane;
+use pgoutbox_sink_kafka::tails::ReadRequest;
 
 use super::Message;
 use crate::actions::{Key, NO_KEY};

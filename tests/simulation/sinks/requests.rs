@@ -5,7 +5,7 @@
 //! the client had retried each in a request of its own. Its requests therefore need not match the
 //! batches that the core has released.
 
-use pgoutbox::internals::sink::{DeliveryId, Outcome};
+use pgoutbox_sink::{DeliveryId, Outcome};
 
 use super::{Client, Message};
 

@@ -8,13 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgoutbox::internals::relay::Now;
-use pgoutbox::internals::routing::RoutedEvent;
-use pgoutbox::internals::sink::kafka::retention::{RecordTime, Retention};
-use pgoutbox::internals::sink::kafka::tails::{
+use pgoutbox_relay::core::Now;
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::{Lane, Lookup, SessionNews, SinkUpdate};
+use pgoutbox_sink_kafka::retention::{RecordTime, Retention};
+use pgoutbox_sink_kafka::tails::{
     Bounds, Discard, Finished, IdHeaders, Offer, ReadRequest, Record, TailRead, Tails,
 };
-use pgoutbox::internals::sink::{Lane, Lookup, SessionNews, SinkUpdate};
 use tokio::time::Instant;
 
 use super::repeats::{Repeat, RepeatWatch};

@@ -6,14 +6,12 @@
 
 use std::sync::LazyLock;
 
+use pgoutbox_config::{ConfigError, Location, Scalar};
 use regex::Regex;
 
 use super::{FileContents, properties, static_regex};
-use crate::admin::import::options::{
-    CONNECTOR_CLASS_OPTION, Options, Setting, without_server_prefix,
-};
-use crate::admin::import::worker::Worker;
-use crate::config::{ConfigError, Location, Scalar};
+use crate::options::{CONNECTOR_CLASS_OPTION, Options, Setting, without_server_prefix};
+use crate::worker::Worker;
 
 /// The camel-case words in option names, whose case an uppercase variable name does not preserve.
 const MIXED_CASE: [&str; 8] = [

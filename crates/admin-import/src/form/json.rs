@@ -1,10 +1,10 @@
 //! Reads connectors from JSON, for `pgoutbox import`. This module validates the syntax, and then
 //! passes each value to the YAML reader in `tree`, because JSON is a subset of YAML.
 
+use pgoutbox_config::{ConfigError, Location};
 use serde::de::IgnoredAny;
 
 use super::{FileContents, line_after, tree};
-use crate::config::{ConfigError, Location};
 
 /// How many additional items each top-level value counts as, because it starts a new YAML parser.
 const PARSER_START_COST_ITEMS: usize = 10;

@@ -3,8 +3,7 @@
 
 use encoding_rs::UTF_8;
 use java_properties::{LineContent, PropertiesIter};
-
-use crate::config::{ConfigError, Location, Scalar};
+use pgoutbox_config::{ConfigError, Location, Scalar};
 
 const INVALID_ESCAPE_MESSAGE: &str = "`\\u` must be followed by the four hexadecimal digits of a whole \
      character: write a backslash as `\\\\`, and an emoji without an escape";

@@ -1,10 +1,11 @@
 //! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent
 //! for Kubernetes and the Debezium Operator, for `pgoutbox import`.
 
+use pgoutbox_config::{ConfigError, Tree, TreeContent};
+
 use super::{Candidate, FileContents};
-use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
-use crate::admin::import::worker::Worker;
-use crate::config::{ConfigError, Tree, TreeContent};
+use crate::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
+use crate::worker::Worker;
 
 /// Adds the YAML node `tree` to `contents` if it is one of these resources, and returns whether it
 /// was. `outer_name` is the [`name`] of the map that encloses `tree`, and applies to a connector

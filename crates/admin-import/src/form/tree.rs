@@ -5,9 +5,10 @@
 //! such as Java properties. An environment variable is represented as a `Scalar`, whose `path` is
 //! the variable's name.
 
+use pgoutbox_config::{ConfigError, Scalar, Tree, TreeContent, parse_documents};
+
 use super::{FileContents, NO_LOCATION, flat, resource};
-use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
-use crate::config::{ConfigError, Scalar, Tree, TreeContent, parse_documents};
+use crate::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
 
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     let documents = parse_documents(text, line).map_err(|error| match is_template(text) {

@@ -4,8 +4,8 @@
 //! tells the user to export it.
 
 use super::Producer;
-use crate::admin::import::reference::{secret_reference, translate_value};
-use crate::admin::import::yaml::Mapping;
+use crate::reference::{secret_reference, translate_value};
+use crate::yaml::Mapping;
 
 /// The properties whose values are never copied. Each entry has the Java name, the librdkafka name,
 /// and the environment variable that must supply the value.

@@ -1,11 +1,12 @@
 //! Converts the Java producer's SASL and JAAS settings to those of the `kafka` sink, for `pgoutbox
 //! import`.
 
+use pgoutbox_config::ConfigError;
+
 use super::Producer;
-use crate::admin::import::connector::Setting;
-use crate::admin::import::reference::{secret_reference, translate_value};
-use crate::admin::import::yaml::Mapping;
-use crate::config::ConfigError;
+use crate::connector::Setting;
+use crate::reference::{secret_reference, translate_value};
+use crate::yaml::Mapping;
 
 const SUPPORTED_MECHANISMS: [&str; 5] =
     ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM"];

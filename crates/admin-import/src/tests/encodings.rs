@@ -5,8 +5,9 @@
 //! Its only transform is an EventRouter named `outbox`. A later option replaces an earlier one of
 //! the same name, and an empty value counts as not set.
 
+use pgoutbox_schema::{Framing, IdType};
+
 use super::*;
-use crate::schema::{Framing, IdType};
 
 /// Imports the basic connector with these additional options, and loads the result with dummy
 /// environment variables. Each has the value `a:1`, which is also valid as a broker's address.
@@ -118,7 +119,7 @@ fn only_an_import_without_differences_or_assumed_converters_passes_strict() {
 #[test]
 fn each_difference_can_be_accepted_by_its_name() {
     let (Imported { summary, .. }, _) = import(&[]);
-    let accepted = [crate::admin::import::DifferenceKind::Timestamp];
+    let accepted = [crate::DifferenceKind::Timestamp];
     let all_differences = summary.unaccepted(&[]);
     let remaining_differences = summary.unaccepted(&accepted);
     assert_eq!(Vec::from_iter(&all_differences - &remaining_differences), ["timestamp"]);

@@ -8,7 +8,7 @@
 //! `outbox`.
 
 use super::*;
-use crate::admin::import::event_router::EventRouter;
+use crate::event_router::EventRouter;
 
 const TABLE_LIST: &str = "table.include.list";
 const EVENT_ROUTER_PREFIX: &str = "transforms.outbox.";

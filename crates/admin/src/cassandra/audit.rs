@@ -7,18 +7,19 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_cassandra::audit::{self, AuditMode, UnreadRows};
+use pgoutbox_cassandra::offset::{Cursor, Offset, minute_of};
+use pgoutbox_cassandra::store::requests::{ResendExtension, ResendRequest, StrayRange};
+use pgoutbox_cassandra::store::unread::StrayBucket;
+use pgoutbox_config::{CassandraConfig, Config};
+use pgoutbox_primitives::advice::AUDIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::Serialize;
 
 use super::GroupResends;
-use crate::admin::resend::ResendPlan;
-use crate::cassandra::audit::{self, AuditMode, UnreadRows};
-use crate::cassandra::offset::{Cursor, Offset, minute_of};
-use crate::cassandra::store::requests::{ResendExtension, ResendRequest, StrayRange};
-use crate::cassandra::store::unread::StrayBucket;
-use crate::config::{CassandraConfig, Config};
-use crate::primitives::advice::AUDIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use crate::resend::ResendPlan;
 
 /// The number of offset ranges at which a resend request is full. It can be exceeded, because a
 /// minute is never split.
@@ -46,6 +47,7 @@ pub struct UnreadLine<'a> {
 
 impl GroupAudit {
     /// Connects, and finds every unread row.
+    #[boxed]
     pub async fn run(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let resends = GroupResends::open(config, cassandra).await?;
         Ok(Self {
@@ -67,6 +69,7 @@ impl GroupAudit {
     /// Plans a resend of the oldest unread rows. A resend ends at the shard's cursor, so the plan
     /// includes only rows that are behind the cursors of all shards. Returns `None` if there are
     /// none. `only` is the option `--only`, which omits the later events of the rows' keys.
+    #[boxed]
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
         let shards = self.resends.read_shards().await?;
 
@@ -119,6 +122,7 @@ impl GroupAudit {
 
     /// Takes the rows of a resend off the list. Fails unless every shard has finished `request`.
     /// The rows existed before the request, so a finished resend has read them.
+    #[boxed]
     pub async fn resolve_resent_rows(&mut self, request: &ResendRequest) -> Result<(), Failure> {
         for (_state_partition, progress, _last_request) in self.resends.read_shards().await? {
             // The shard's last resend must be this request, which `asked_at` identifies, and must
@@ -146,6 +150,7 @@ impl GroupAudit {
     }
 
     /// Takes all rows off the list without sending them, and returns their number.
+    #[boxed]
     pub async fn accept(&mut self) -> Result<u64, Failure> {
         let mut count = 0;
         for (bucket, rows) in &mut self.unread_rows {

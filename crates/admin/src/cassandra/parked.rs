@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
-
-use crate::cassandra::preflight::GroupConnection;
-use crate::cassandra::store::parked::{ParkedIndex, ParkedRecord};
-use crate::cassandra::store::table::StatePartition;
-use crate::config::CassandraConfig;
-use crate::outbox::{OutboxEvent, Place, Value, pairs, types};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::relay::parked::{ParkedFilter, ParkedState};
-use crate::report::parked::{
+use pgoutbox_cassandra::preflight::GroupConnection;
+use pgoutbox_cassandra::store::parked::{ParkedIndex, ParkedRecord};
+use pgoutbox_cassandra::store::table::StatePartition;
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_outbox::{OutboxEvent, Place, Value, pairs, types};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState};
+use pgoutbox_report::parked::{
     EventSelection, ListedEvent, ListedQueue, ParkedColumn, ParkedEventSummary, ParkedRow,
 };
 
@@ -25,6 +25,7 @@ pub struct ParkedEvents {
 
 impl ParkedEvents {
     /// Connects, and reads the parked events of the configured shard.
+    #[boxed]
     pub async fn read(cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let connection = GroupConnection::open(cassandra).await?;
         Self::read_shard(&connection.own_state(), cassandra).await
@@ -80,6 +81,7 @@ impl ParkedEvents {
     }
 
     /// Loads the events that match `filter` with their column values, for `parked show`.
+    #[boxed]
     pub async fn show(&self, filter: &ParkedFilter) -> Result<Vec<ParkedRow>, Failure> {
         let summaries: Vec<_> =
             self.index.selected(filter).map(|found| self.summarize(found)).collect();

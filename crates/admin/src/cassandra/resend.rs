@@ -8,30 +8,31 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use pgoutbox_cassandra::offset::{Cursor, Offset, ago, minute_of};
+use pgoutbox_cassandra::outbox::{Row, RowId};
+use pgoutbox_cassandra::preflight::GroupConnection;
+use pgoutbox_cassandra::resend::{ResendCount, count};
+use pgoutbox_cassandra::scan::{first_minute_with_rows, whole_partitions};
+use pgoutbox_cassandra::store::parked::ParkedIndex;
+use pgoutbox_cassandra::store::progress::Progress;
+use pgoutbox_cassandra::store::requests::{ResendExtension, ResendRequest};
+use pgoutbox_cassandra::store::table::StatePartition;
+use pgoutbox_config::{CassandraConfig, Config};
+use pgoutbox_primitives::advice::RESEND;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{MAX_DURATION, at_most, counted, parse_duration};
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_report::resend::{ResendProgress, ResendStatus};
+use pgoutbox_routing::{Router, ordering_hash};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::reject_postgres_options;
-use crate::admin::resend::{
+use crate::resend::{
     ResendForecast, ResendOptions, ResendPlan, ResendStore, no_resend_failure, refuse_compacted,
 };
-use crate::cassandra::offset::{Cursor, Offset, ago, minute_of};
-use crate::cassandra::outbox::{Row, RowId};
-use crate::cassandra::preflight::GroupConnection;
-use crate::cassandra::resend::{ResendCount, count};
-use crate::cassandra::scan::{first_minute_with_rows, whole_partitions};
-use crate::cassandra::store::parked::ParkedIndex;
-use crate::cassandra::store::progress::Progress;
-use crate::cassandra::store::requests::{ResendExtension, ResendRequest};
-use crate::cassandra::store::table::StatePartition;
-use crate::config::{CassandraConfig, Config};
-use crate::primitives::advice::RESEND;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{MAX_DURATION, at_most, counted, parse_duration};
-use crate::relay::parked::ParkedState;
-use crate::report::resend::{ResendProgress, ResendStatus};
-use crate::routing::{Router, ordering_hash};
 
 /// Plans, requests, reports and cancels the resends of one group.
 pub struct GroupResends {
@@ -40,6 +41,7 @@ pub struct GroupResends {
 }
 
 impl GroupResends {
+    #[boxed]
     pub async fn open(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
         Ok(Self { connected: GroupConnection::open(cassandra).await?, config: config.clone() })
     }

@@ -4,19 +4,20 @@
 //! The wait is over once every shard's cursors have passed the start of the command, and no earlier
 //! event is parked.
 
+use pgoutbox_cassandra::offset::Cursor;
+use pgoutbox_cassandra::preflight::GroupConnection;
+use pgoutbox_cassandra::store::table::StatePartition;
+use pgoutbox_config::{CassandraConfig, Config};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::show_duration;
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState};
+
 use super::ParkedEvents;
-use crate::admin::wait::{AwaitedEvents, undeliverable};
-use crate::cassandra::offset::Cursor;
-use crate::cassandra::preflight::GroupConnection;
-use crate::cassandra::store::table::StatePartition;
-use crate::config::{CassandraConfig, Config};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::show_duration;
-use crate::relay::parked::{ParkedFilter, ParkedState};
+use crate::wait::{AwaitedEvents, undeliverable};
 
 /// The rows to wait for: those that were written up to `time`.
-pub(in crate::admin) struct WrittenRows {
+pub(crate) struct WrittenRows {
     time: Timestamp,
     connection: GroupConnection,
     /// The stored state of each shard to wait for.
@@ -25,7 +26,7 @@ pub(in crate::admin) struct WrittenRows {
 
 impl WrittenRows {
     /// Selects the rows written so far, of the shard that `--shard` names or else of all shards.
-    pub(in crate::admin) async fn until_now(
+    pub(crate) async fn until_now(
         config: &Config,
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {

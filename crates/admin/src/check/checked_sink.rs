@@ -1,7 +1,7 @@
 //! Defines the input that `pgoutbox check` passes to its Kafka and RabbitMQ checks.
 
-use crate::config::Config;
-use crate::routing::Destination;
+use pgoutbox_config::Config;
+use pgoutbox_routing::Destination;
 
 /// A sink to check, with its sampled destinations.
 pub(super) struct CheckedSink<'a> {

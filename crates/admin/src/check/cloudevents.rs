@@ -1,8 +1,8 @@
 //! Warns, in `check` and `config validate`, about CloudEvents settings that the relay can send but
 //! consumers may reject.
 
-use crate::config::{Config, TemplatePart};
-use crate::report::finding::Finding;
+use pgoutbox_config::{Config, TemplatePart};
+use pgoutbox_report::finding::Finding;
 
 /// Returns a warning for each route whose `source` attribute is not a URI reference. Only the
 /// literal text of the template is checked, because the values of its placeholders depend on the

@@ -35,16 +35,17 @@ mod schedule;
 
 use std::time::Duration;
 
-use super::with_timeout;
-use crate::postgres::client::Limits;
-use crate::postgres::preflight::{
+use pgoutbox_postgres::preflight::{
     Context, due_time, finish_slot, hypertable, login, partition_key, polling,
 };
-use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::setup::subscribers;
-use crate::postgres::store::RelayView;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
+use pgoutbox_postgres::setup::subscribers;
+use pgoutbox_postgres_client::Limits;
+use pgoutbox_postgres_replication::slot::SlotInfo;
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
+
+use super::with_timeout;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 

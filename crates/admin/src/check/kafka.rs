@@ -11,13 +11,14 @@ mod topics;
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::KafkaConfig;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_routing::Destination;
+use pgoutbox_sink::start::literal_destinations;
+use pgoutbox_sink_kafka::cluster::{self, Broker};
+
 use super::checked_sink::CheckedSink;
-use crate::config::KafkaConfig;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::report::finding::{Finding, Level};
-use crate::routing::Destination;
-use crate::sink::kafka::cluster::{self, Broker};
-use crate::sink::start::literal_destinations;
 
 /// The most topics whose settings are read.
 const MAX_TOPICS: usize = 200;

@@ -24,11 +24,10 @@ mod wide_groups;
 
 pub(super) use hash_exchange::{HashInput, HashedRoute};
 use key::{OrderingKey, order_by_setting};
+use pgoutbox_config::{ColumnConfig, Config, TableConfig, TargetConfig, is_variable_name};
+use pgoutbox_outbox::{Role, RoleSource, Shape};
+use pgoutbox_report::finding::Finding;
 use route::{TableRoute, show_template};
-
-use crate::config::{ColumnConfig, Config, TableConfig, TargetConfig, is_variable_name};
-use crate::outbox::{Role, RoleSource, Shape};
-use crate::report::finding::Finding;
 
 /// Returns the warnings for all tables and routes, without duplicates. `shapes` describes the
 /// tables whose columns are known.

@@ -16,19 +16,20 @@ mod management;
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::RabbitMqConfig;
+use pgoutbox_outbox::Shape;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
+use pgoutbox_routing::Destination;
+use pgoutbox_sink::start::FixedDestinations;
+use pgoutbox_sink_rabbitmq::{ALARM_FIX, TopologyFixes};
+
 use self::management::{ManagementApi, ResourceAlarm};
 use self::reachable::Reachable;
 use self::target::{Target, entry_points};
 use self::topology::Topology;
 use super::checked_sink::CheckedSink;
 use super::key_order::{HashedRoute, hash_exchange_warnings};
-use crate::config::RabbitMqConfig;
-use crate::outbox::Shape;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
-use crate::routing::Destination;
-use crate::sink::rabbitmq::{ALARM_FIX, TopologyFixes};
-use crate::sink::start::FixedDestinations;
 
 /// Runs the checks. `test_start` is the result of the sink's test start, which includes the size
 /// limit. It is `None` if that start failed. `shapes` describes the tables whose columns are known.

@@ -7,19 +7,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{RouteConfig, SinkConfig};
+use pgoutbox_outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::page::{PageLimits, PageQuery, select_rows_sql};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::{Destination, RouteIndex, Routed, RoutedEvent, Router};
 use postgres_protocol::escape::escape_identifier;
 
 use super::key_order::split_key_warnings;
 use super::{RowSample, with_timeout};
-use crate::config::{RouteConfig, SinkConfig};
-use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::preflight::Context;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::page::{PageLimits, PageQuery, select_rows_sql};
-use crate::primitives::failure::Failure;
-use crate::routing::{Destination, RouteIndex, Routed, RoutedEvent, Router};
 
 /// How many rows of each table are scanned for destinations, in no particular order.
 const MAX_SCANNED_ROWS: usize = 10_000;

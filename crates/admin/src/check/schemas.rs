@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::{Config, RouteConfig};
-use crate::net::registry;
-use crate::outbox::{OutboxEvent, Transaction};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::report::finding::Finding;
-use crate::routing::{Routed, Router, SCHEMA_CODES};
+use pgoutbox_config::{Config, RouteConfig};
+use pgoutbox_net::registry;
+use pgoutbox_outbox::{OutboxEvent, Transaction};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::finding::Finding;
+use pgoutbox_routing::{Routed, Router, SCHEMA_CODES};
 
 /// The label under which the findings are printed. It is not a subject of a schema registry.
 const SUBJECT: &str = "schemas";

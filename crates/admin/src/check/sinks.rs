@@ -3,21 +3,23 @@
 //!
 //! Each sink gets a test start. Kafka and RabbitMQ also get checks of their destinations.
 
+use pgoutbox_config::{Config, SchemaConfig, SinkConfig};
+use pgoutbox_net::registry;
+use pgoutbox_outbox::{OutboxEvent, Shape};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_report::finding::Finding;
+use pgoutbox_routing::{Destination, RouteIndex};
+use pgoutbox_sink::TestStartDetails;
+use pgoutbox_sink::start::{FixedDestinations, TestStartResult, test_sinks};
+use pgoutbox_sinks::start_sink;
+
 use super::checked_sink::CheckedSink;
 use super::{kafka, key_order, rabbitmq};
-use crate::config::{Config, SchemaConfig, SinkConfig};
-use crate::net::registry;
-use crate::outbox::{OutboxEvent, Shape};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::report::finding::Finding;
-use crate::routing::{Destination, RouteIndex};
-use crate::sink::TestStartDetails;
-use crate::sink::start::{FixedDestinations, TestStartResult, test_sinks};
 
 /// The sample that a backend has read from its outbox tables. It may omit the parts that the routes
 /// do not need.
 #[derive(Default)]
-pub(in crate::admin) struct RowSample {
+pub(crate) struct RowSample {
     /// The columns of each table, so that a fix names only columns that exist.
     pub shapes: Vec<Shape>,
     /// The destinations of the sampled rows, each with the route that selects it.
@@ -32,7 +34,7 @@ pub(in crate::admin) struct RowSample {
 /// Tests every sink, and checks the routes and every broker. Fails only if the configuration
 /// cannot be used.
 pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Finding>, Failure> {
-    let results = test_sinks(config).await?;
+    let results = test_sinks(start_sink, config).await?;
     let mut findings = super::check_routes(config, &sample.shapes);
     // Warn of SQS and SNS message groups that mix several ordering keys. `config validate` omits
     // this warning, because its `--strict` would fail for a working setup.

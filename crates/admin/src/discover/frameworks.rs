@@ -1,7 +1,7 @@
 //! Lists the outbox tables of application frameworks, so that `run --url` and `init --example` can
 //! recognize one and write its configuration. `docs/frameworks.md` describes each.
 
-use crate::outbox::Role;
+use pgoutbox_outbox::Role;
 
 /// How to recognize a framework's table, and how its rows become events. The names that identify
 /// the table are in lower case and without underscores, which is how they are compared.

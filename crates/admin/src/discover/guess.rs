@@ -6,9 +6,10 @@
 //!
 //! Names are compared in their *normalized* form, which is lowercase and without underscores.
 
+use pgoutbox_outbox::Role;
+use pgoutbox_postgres::setup::discovery::FoundOutbox;
+
 use super::frameworks::{FRAMEWORKS, Framework};
-use crate::outbox::Role;
-use crate::postgres::setup::discovery::FoundOutbox;
 
 /// The usual names of a column that holds the destination: normalized, separated by spaces, and the
 /// likeliest first.
@@ -207,8 +208,9 @@ fn normalize(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_postgres_replication::quote::TableName;
+
     use super::*;
-    use crate::postgres::replication::quote::TableName;
 
     fn table(name: &str, columns: &str) -> FoundOutbox {
         let name = TableName { schema: "public".to_owned(), table: name.to_owned() };

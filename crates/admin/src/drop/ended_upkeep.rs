@@ -1,11 +1,12 @@
 //! Warns of the retention, marking and schedules that end with a dropped relay.
 
-use crate::admin::upkeep::{OtherRelays, Upkeep, UpkeepByOthers, any_relay};
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::store::StoredState;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::Failure;
+
+use crate::upkeep::{OtherRelays, Upkeep, UpkeepByOthers, any_relay};
 
 /// Returns a warning for each job of the configured relay that no other relay is known to do.
 /// `relays` are all relays of the database.

@@ -6,16 +6,19 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::{DeploymentKind, Registry, Source, TableEntry};
+use pgoutbox_postgres_store::{StoredState, lease};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 use super::DropPlan;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::slot;
-use crate::postgres::state::{DeploymentKind, Registry, Source, TableEntry};
-use crate::postgres::store::{StoredState, lease};
-use crate::primitives::failure::Failure;
 
 impl DropPlan {
     /// Returns the slots of the successors. Fails if a source has none, or if the relay does not
     /// run, and so cannot deliver the events that are committed by now.
+    #[boxed]
     pub async fn check_retirement(&self) -> Result<BTreeSet<String>, Failure> {
         let successors = self.find_successors().await?;
         for state in self.dropped_states() {

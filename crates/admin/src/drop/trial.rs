@@ -6,19 +6,22 @@
 //! *deployment* in a relay's stored state records whether it is a trial, has a configuration file,
 //! or is of unknown origin.
 
+use pgoutbox_config::{Config, PostgresConfig, Secret, Shard};
+use pgoutbox_postgres::setup::teardown::RelayToDrop;
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::{Deployment, DeploymentKind, Source};
+use pgoutbox_postgres_store::{NamedRelay, StoredState};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
+
 use super::{DropOptions, DropPlan, TrialDrop, connection};
-use crate::admin::trial::describe_relay;
-use crate::config::{Config, PostgresConfig, Secret, Shard};
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::replication::slot;
-use crate::postgres::setup::teardown::RelayToDrop;
-use crate::postgres::state::{Deployment, DeploymentKind, Source};
-use crate::postgres::store::{NamedRelay, StoredState};
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
+use crate::trial::describe_relay;
 
 /// Plans the removal of the trial whose slot is named `slot`. If that is `None`, the trial used a
 /// temporary slot, and only the publication that it created is removed.
+#[boxed]
 pub async fn plan_trial(
     url: &Secret,
     slot: Option<String>,

@@ -37,28 +37,28 @@ mod restart;
 
 use std::cell::Cell;
 
+use pgoutbox_config::{Config, PostgresConfig, SourceMode};
+use pgoutbox_postgres::preflight;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::setup::TRIAL_COMMENT;
+use pgoutbox_postgres::setup::live::{self, RelayRole};
+use pgoutbox_postgres::setup::statements::{grants, outbox_grant, schema_grant};
+use pgoutbox_postgres_client::{self as client, HasSqlState as _, Settings, SqlState};
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_store::relay_row::{missing, relays};
+use pgoutbox_postgres_store::shards::members::Member;
+use pgoutbox_postgres_store::{deployment, format, shards};
+use pgoutbox_postgres_table::CatalogCache;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level};
 use postgres_protocol::escape::escape_identifier;
 
-pub(in crate::admin) use self::set::{PendingStep, prepare_pending_shards};
+pub(crate) use self::set::{PendingStep, prepare_pending_shards};
 use super::{InitObserver, InitOptions, InitPlan};
-use crate::admin::check;
-use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{self, HasSqlState as _, Settings, SqlState};
-use crate::postgres::preflight;
-use crate::postgres::preflight::Context;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::replication::slot;
-use crate::postgres::setup::TRIAL_COMMENT;
-use crate::postgres::setup::live::{self, RelayRole};
-use crate::postgres::setup::statements::{grants, outbox_grant, schema_grant};
-use crate::postgres::store::relay_row::{missing, relays};
-use crate::postgres::store::shards::members::Member;
-use crate::postgres::store::{deployment, format, shards};
-use crate::postgres::table::CatalogCache;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
+use crate::check;
 
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
 

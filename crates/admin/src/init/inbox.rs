@@ -2,19 +2,22 @@
 //! database. In that table, the consumer records the events that it has handled, to detect
 //! duplicates. [`script`] returns the SQL instead of running it.
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres::preflight::check_server;
+use pgoutbox_postgres::setup::inbox;
+pub use pgoutbox_postgres::setup::inbox::script;
+use pgoutbox_postgres_client::{self as client, HasSqlState as _, Settings, SqlState};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
+use pgoutbox_report::finding::Level;
+
 use super::InitObserver;
 use super::database::APPLICATION_NAME;
-use crate::config::SourceMode;
-use crate::postgres::client::{self, HasSqlState as _, Settings, SqlState};
-use crate::postgres::preflight::check_server;
-use crate::postgres::setup::inbox;
-pub use crate::postgres::setup::inbox::script;
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
-use crate::report::finding::Level;
 
 /// Creates the inbox unless it exists, and grants access to the database role `role`, if one is
 /// given.
+#[boxed(?Send)]
 pub async fn create(
     settings: &Settings,
     role: Option<&str>,

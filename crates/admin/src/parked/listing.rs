@@ -3,11 +3,13 @@
 //! A page continues after a cursor instead of an offset, so deliveries between two requests make it
 //! neither omit nor repeat an entry.
 
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_store::parked;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::parked::{EventSelection, ListedEvent, ListedQueue};
+
 use super::ParkedTable;
-use crate::outbox::Place;
-use crate::postgres::store::parked;
-use crate::primitives::failure::Failure;
-use crate::report::parked::{EventSelection, ListedEvent, ListedQueue};
 
 /// One page of entries, which are ordered by a cursor of the type `C`.
 pub struct ListingPage<T, C> {
@@ -18,6 +20,7 @@ pub struct ListingPage<T, C> {
 
 impl ParkedTable {
     /// Returns a page of the [`ListedQueue`]s, ordered by their `hash` and starting after `after`.
+    #[boxed]
     pub async fn list_queues(
         &self,
         after: Option<i64>,
@@ -37,6 +40,7 @@ impl ParkedTable {
     }
 
     /// Returns a page of the selected events that were not skipped, oldest first.
+    #[boxed]
     pub async fn list_events(
         &self,
         selection: &EventSelection,

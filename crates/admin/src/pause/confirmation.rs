@@ -6,14 +6,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::Config;
+use pgoutbox_postgres_client::{RenewedSession, Settings, renew_after};
+use pgoutbox_postgres_store::extra_row::pause::{StoredPauses, acknowledged_revision};
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{APPLICATION_NAME, PauseChange, require_stored_state};
-use crate::config::Config;
-use crate::postgres::client::{RenewedSession, Settings, renew_after};
-use crate::postgres::store::extra_row::pause::{StoredPauses, acknowledged_revision};
-use crate::postgres::store::shards::members::Members;
-use crate::primitives::failure::{Failure, FailureClass};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A check may take this long even if the command's timeout ends sooner.
@@ -40,6 +41,7 @@ pub enum Confirmation {
 
 /// Waits for the acknowledgements of `change`, and returns [`Confirmation::Pending`] if one is
 /// still missing after `limit`. Fails if a sink leaves the `expected` state meanwhile.
+#[boxed]
 pub async fn until_confirmed(
     config: &Config,
     change: &PauseChange,

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use crate::outbox::OutboxEvent;
-use crate::primitives::advice::PARKED_RETRY;
-use crate::primitives::unit::counted;
-use crate::relay::parked::ParkedState;
-use crate::routing::{Destination, ResendRedirect, Router, SinkIndex};
+use pgoutbox_outbox::OutboxEvent;
+use pgoutbox_primitives::advice::PARKED_RETRY;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_routing::{Destination, ResendRedirect, Router, SinkIndex};
 
 /// How many destinations of one sink are counted separately. A templated route can give every event
 /// its own destination.

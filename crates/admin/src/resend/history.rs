@@ -1,9 +1,9 @@
 //! Compares a new resend with the relay's previous one, so that an operator notices a repeated
 //! command.
 
-use crate::postgres::jobs::resend::{ResendFilter, ResendJob};
-use crate::primitives::advice::RESEND;
-use crate::primitives::timestamp::Timestamp;
+use pgoutbox_postgres_jobs::resend::{ResendFilter, ResendJob};
+use pgoutbox_primitives::advice::RESEND;
+use pgoutbox_primitives::timestamp::Timestamp;
 
 /// Returns a warning for the plan of `new`, if `previous` is still running or has sent some of the
 /// same events.

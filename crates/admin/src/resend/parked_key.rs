@@ -4,8 +4,8 @@
 //! `pgoutbox resend` shows the prediction in its plan. The relay makes the actual decision, and
 //! also consults its circuit breakers, which the command cannot see.
 
-use crate::config::SinkConfig;
-use crate::relay::parked::ParkedQueueSummary;
+use pgoutbox_config::SinkConfig;
+use pgoutbox_relay::parked::ParkedQueueSummary;
 
 /// What a resend will do with a key that has parked events.
 #[derive(Clone, Copy, Debug)]

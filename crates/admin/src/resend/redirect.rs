@@ -4,10 +4,11 @@
 //! newest event. The consumers of another destination have not asked for those events, and may not
 //! be allowed to see them.
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+
 use super::{ResendForecast, ResendOptions};
-use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 
 impl ResendOptions {
     /// Whether the resend must send only the events that match its filter, as with `--only`.
@@ -15,7 +16,7 @@ impl ResendOptions {
     ///
     /// A redirect whose filter selects whole keys needs no such limit, because the later events of
     /// a key match too. The relay then still makes each key end on its newest event.
-    pub(in crate::admin) fn omits_later_events(&self, has_default_keys: bool) -> bool {
+    pub(crate) fn omits_later_events(&self, has_default_keys: bool) -> bool {
         let selects_by_event = !self.ids.is_empty()
             || self.event_type.is_some()
             || self.since.is_some()
@@ -30,10 +31,7 @@ impl ResendOptions {
     /// Fails if a redirect that omits later events names the destination to which some of its
     /// events are routed anyway, unless `--only` accepts that their keys can end on an old
     /// event.
-    pub(in crate::admin) fn refuse_own_destination(
-        &self,
-        forecast: &ResendForecast,
-    ) -> Result<(), Failure> {
+    pub(crate) fn refuse_own_destination(&self, forecast: &ResendForecast) -> Result<(), Failure> {
         let undiverted = forecast.sendable - forecast.diverted;
         if self.only || undiverted == 0 {
             return Ok(());

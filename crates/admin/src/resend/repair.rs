@@ -5,13 +5,15 @@
 //! `missing`, and that resend's redirect, in `to`. An entry without a key means that any key of its
 //! table may be incomplete.
 
+use pgoutbox_postgres_jobs::resend::SelectedRow;
+use pgoutbox_postgres_store::StateTransaction;
+use pgoutbox_postgres_store::extra_row::incomplete;
+use pgoutbox_postgres_store::extra_row::incomplete::{IncompleteEdit, IncompleteEntry};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::ResendRedirect;
+
 use super::{ResendJobs, ResendOptions};
-use crate::postgres::jobs::resend::SelectedRow;
-use crate::postgres::store::StateTransaction;
-use crate::postgres::store::extra_row::incomplete;
-use crate::postgres::store::extra_row::incomplete::{IncompleteEdit, IncompleteEntry};
-use crate::primitives::failure::Failure;
-use crate::routing::ResendRedirect;
 
 impl ResendOptions {
     /// Returns the resends that repair `entries`, each with the entries that it covers.
@@ -87,6 +89,7 @@ impl ResendOptions {
 
 impl ResendJobs {
     /// Removes `entries` from the stored list of incomplete keys without resending anything.
+    #[boxed]
     pub async fn dismiss(&self, entries: Vec<IncompleteEntry>) -> Result<(), Failure> {
         // The transaction locks the relay's state while the list is edited, but does not write the
         // state itself.
@@ -99,10 +102,11 @@ impl ResendJobs {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_postgres_replication::quote::TableName;
+    use pgoutbox_postgres_store::extra_row::incomplete::{IncompleteCause, MissingEvents};
+    use pgoutbox_primitives::timestamp::Timestamp;
+
     use super::*;
-    use crate::postgres::replication::quote::TableName;
-    use crate::postgres::store::extra_row::incomplete::{IncompleteCause, MissingEvents};
-    use crate::primitives::timestamp::Timestamp;
 
     #[test]
     fn a_whole_table_is_resent_only_to_its_routed_destinations() {

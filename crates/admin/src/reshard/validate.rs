@@ -3,14 +3,15 @@
 //! `Shard { index: 0, count: n }` is the first of `n` shards, and represents its whole set in these
 //! checks.
 
+use pgoutbox_config::{PostgresConfig, Shard, SourceMode};
+use pgoutbox_postgres::preflight;
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::shards::{self, Handover};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+
 use super::ReshardPlan;
-use crate::config::{PostgresConfig, Shard, SourceMode};
-use crate::postgres::preflight;
-use crate::postgres::replication::slot;
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::shards::{self, Handover};
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
 
 const USE_OTHER_PUBLICATION_FIX: &str = "set a different `source.postgres.publication`";
 

@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::route_test::{RouteTest, SampleKind, SampleValue};
+use pgoutbox_config::{ConfigError, SourceConfig, TableConfig};
+use pgoutbox_outbox::{Column, OutboxEvent, Shape, Tuple, Value, time_micros, types};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::de::IgnoredAny;
-
-use crate::config::route_test::{RouteTest, SampleKind, SampleValue};
-use crate::config::{ConfigError, SourceConfig, TableConfig};
-use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, time_micros, types};
-use crate::primitives::timestamp::Timestamp;
 
 /// The alternative type names that a test may use, each with its name in PostgreSQL's catalog.
 const TYPE_ALIASES: [(&str, &str); 7] = [

@@ -1,19 +1,19 @@
 //! Builds the result of `pgoutbox trace` for one event: its state, a one-sentence summary and the
 //! operator's next step.
 
+use pgoutbox_postgres_jobs::schedule::{ScheduleTable, ScheduledRow};
+use pgoutbox_postgres_store::receipts::UnaccountedRow;
+use pgoutbox_primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, TRACE, WAIT};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::ParkedAnswer;
+use pgoutbox_relay::parked::{ParkedState, qualified_name};
+use pgoutbox_relay::receipt::{FinalOutcome, Receipt};
+use pgoutbox_report::parked::ParkedEventSummary;
 use serde::Serialize;
 
 use super::StoredRecord;
 use super::history::{EventOutcome, History};
 use super::rows::OutboxRow;
-use crate::postgres::jobs::schedule::{ScheduleTable, ScheduledRow};
-use crate::postgres::store::receipts::UnaccountedRow;
-use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, TRACE, WAIT};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::ParkedAnswer;
-use crate::relay::parked::{ParkedState, qualified_name};
-use crate::relay::receipt::{FinalOutcome, Receipt};
-use crate::report::parked::ParkedEventSummary;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]

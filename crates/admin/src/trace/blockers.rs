@@ -1,12 +1,13 @@
 //! Finds the parked events that hold a key back. They are its oldest undelivered events, so they
 //! need not be among its latest rows, and their rows may be deleted.
 
+use pgoutbox_postgres_store::parked;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::ParkedAnswer;
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState, qualified_name};
+use pgoutbox_report::parked::ParkedEventSummary;
+
 use super::{TraceSelection, TracedEvent, Tracer, id_filter, rows};
-use crate::postgres::store::parked;
-use crate::primitives::failure::Failure;
-use crate::relay::control::ParkedAnswer;
-use crate::relay::parked::{ParkedFilter, ParkedState, qualified_name};
-use crate::report::parked::ParkedEventSummary;
 
 impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<'_, L> {
     /// Returns the oldest parked event of `key`, and those that the `listed` events wait for,

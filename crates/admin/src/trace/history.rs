@@ -1,10 +1,10 @@
 //! Describes the receipts of one event, and picks the one that decides its state.
 
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::{Disposition, FinalOutcome, Receipt, Via};
 use serde::Serialize;
 
 use super::answer::{EventState, summarize};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Disposition, FinalOutcome, Receipt, Via};
 
 /// A state that an event has reached, with its time and destination.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -128,9 +128,10 @@ fn repeats(receipt: &Receipt, earlier: &Receipt) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_relay::receipt::ReceiptKey;
+    use pgoutbox_sink::RecordOffset;
+
     use super::*;
-    use crate::relay::receipt::ReceiptKey;
-    use crate::sink::RecordOffset;
 
     /// Returns the receipt of a delivery whose time in µs equals its offset.
     fn delivery(topic: &str, offset: u32, via: Option<Via>) -> Receipt {

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_relay::control::ParkedAnswer;
+use pgoutbox_relay::parked::ParkedFilter;
+
 use super::id_filter;
-use crate::relay::control::ParkedAnswer;
-use crate::relay::parked::ParkedFilter;
 
 /// Returns an answer for each of `ids`, which are rows of `table`. Its counts only say whether the
 /// event is held, in flight or neither. The IDs that remain when the relay stops answering are

@@ -6,19 +6,20 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pgoutbox_config::{AvroConfig, Config, PostgresConfig, RouteConfig, SinkConfig, TargetConfig};
+use pgoutbox_net::registry;
+use pgoutbox_primitives::advice::RESEND;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_schema::RecordPart;
+use pgoutbox_sink::RecordOffset;
+use pgoutbox_sink_kafka::log::{TopicLogs, WholeRecord};
 use serde::Serialize;
 use serde_json::value::RawValue;
-use tracing::warn;
 
 use super::{EventOutcome, TracedEvent};
-use crate::admin::verify::normalize_id_header;
-use crate::config::{AvroConfig, Config, PostgresConfig, RouteConfig, SinkConfig, TargetConfig};
-use crate::net::registry;
-use crate::primitives::advice::RESEND;
-use crate::primitives::failure::Failure;
-use crate::schema::RecordPart;
-use crate::sink::RecordOffset;
-use crate::sink::kafka::log::{TopicLogs, WholeRecord};
+use crate::verify::normalize_id_header;
 
 /// A Kafka record in printable form. `None` stands for a null key, header value or value.
 #[derive(Clone, Debug, Serialize)]
@@ -39,6 +40,7 @@ pub struct StoredRecord {
 
 /// Reads the event's record. Returns `None` if the event has no Kafka offset, and fails if the
 /// record is gone or belongs to another event.
+#[boxed]
 pub async fn read_record(
     config: &Config<PostgresConfig>,
     event: &TracedEvent,

@@ -5,24 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_outbox::{Role, RoleSource, time_micros};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_jobs::resend::{ResendFilter, ResendTable};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_postgres_store::receipts::WantedReceipt;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::ParkedFilter;
+use pgoutbox_relay::receipt::ReceiptKey;
+use pgoutbox_routing::Router;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::{MAX_ROWS, TraceSelection};
-use crate::config::{Config, PostgresConfig};
-use crate::outbox::{Role, RoleSource, time_micros};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::jobs::resend::{ResendFilter, ResendTable};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::State;
-use crate::postgres::store::RelayView;
-use crate::postgres::store::receipts::WantedReceipt;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::ParkedFilter;
-use crate::relay::receipt::ReceiptKey;
-use crate::routing::Router;
 
 /// The SQLSTATE class "data exception", which the server returns for an ID that is invalid for the
 /// column's type.

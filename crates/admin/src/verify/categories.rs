@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use crate::outbox::{OutboxEvent, Role, RoleSource, types};
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, types};
 
 /// With this many event categories, events of further aggregate types are categorized by their
 /// table alone.

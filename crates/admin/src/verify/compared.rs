@@ -9,9 +9,8 @@ use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
 
 use foldhash::quality::FixedState;
-
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptKey;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptKey;
 
 /// The maximum number of events in one pass, which keeps them within 512 MiB.
 pub(super) const MAX_EVENTS_IN_MEMORY: usize = 6_000_000;

@@ -4,9 +4,8 @@
 //! Such an event is not where the current routes would send it, but its receipt explains why, so it
 //! is not a failure.
 
+use pgoutbox_relay::receipt::Disposition;
 use serde::Serialize;
-
-use crate::relay::receipt::Disposition;
 
 /// The maximum number of listed destinations. A templated path or topic can differ for every event.
 const MAX_DESTINATIONS: usize = 100;

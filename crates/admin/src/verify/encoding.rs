@@ -95,7 +95,7 @@ pub(super) fn strip_json_encoding(bytes: &[u8]) -> Cow<'_, [u8]> {
 
 /// Returns an event ID in a form that is the same under every converter. It strips encodings until
 /// none is left, because the ID itself may look encoded.
-pub(in crate::admin) fn normalize_id_header(header: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn normalize_id_header(header: &[u8]) -> Cow<'_, [u8]> {
     let mut id = Cow::Borrowed(header);
     loop {
         let inner = strip_json_encoding(&id);

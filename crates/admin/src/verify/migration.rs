@@ -33,18 +33,18 @@ mod matcher;
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_net::registry;
+use pgoutbox_postgres_client::functions::parse_time;
+use pgoutbox_postgres_client::{Settings, connect};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink_kafka::log::SampleRange;
+
 use self::matcher::{Matcher, TopicOwner};
-#[cfg(test)]
 pub use self::report::RecordExample;
 pub use self::report::{Difference, DifferenceSummary, MigrationReport};
 use self::tables::OutboxTables;
 use self::topics::{ClassifiedTopics, Cluster};
-use crate::config::{Config, PostgresConfig};
-use crate::net::registry;
-use crate::postgres::client::functions::parse_time;
-use crate::postgres::client::{Settings, connect};
-use crate::primitives::failure::Failure;
-use crate::sink::kafka::log::SampleRange;
 
 /// The maximum number of topics outside the configuration that are searched for Debezium's records.
 const SEARCHED_TOPICS: usize = 100;

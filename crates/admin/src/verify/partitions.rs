@@ -11,8 +11,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use pgoutbox_sink_kafka::log::{PartitionSpan, TopicLogs};
+
 use super::compared::PartitionRetention;
-use crate::sink::kafka::log::{PartitionSpan, TopicLogs};
 
 /// The provisional cutoff of a partition that has lost records. The timestamp of its oldest
 /// remaining record replaces it.

@@ -12,6 +12,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use pgoutbox_postgres_store::receipts::ReceiptFilter;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::{Disposition, FinalOutcome, ReceiptKey};
+use pgoutbox_sink::RecordOffset;
+use pgoutbox_sink_kafka::log::TopicRecord;
 use smallvec::SmallVec;
 
 use super::Comparison;
@@ -21,12 +27,6 @@ use super::partitions::ComparedTopic;
 use super::record_check::{ExpectedRecord, RecordState, check_records};
 use super::records::{is_resent, record_identity};
 use super::whereabouts::{ClusterMatch, ConnectedClusters, Whereabouts};
-use crate::postgres::store::receipts::ReceiptFilter;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Disposition, FinalOutcome, ReceiptKey};
-use crate::sink::RecordOffset;
-use crate::sink::kafka::log::TopicRecord;
 
 /// How many events are looked up together. Each takes about 250 bytes during the lookup.
 const BATCH_EVENTS: usize = 200_000;

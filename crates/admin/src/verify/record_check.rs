@@ -5,15 +5,16 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_sink::RecordOffset;
+use pgoutbox_sink_kafka::log::{PartitionSpan, TopicLogs, TopicRecord, WantedHeaders};
+
 use super::compared::id_hash;
 use super::encoding::normalize_id_header;
 use super::partitions::ComparedTopic;
 use super::sinks::{KAFKA_CLIENT_ID, kafka_sinks};
-use crate::admin::check::compacted_topics;
-use crate::config::{Config, PostgresConfig};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::sink::RecordOffset;
-use crate::sink::kafka::log::{PartitionSpan, TopicLogs, TopicRecord, WantedHeaders};
+use crate::check::compacted_topics;
 
 /// A record that should exist according to a receipt.
 #[derive(Clone, Copy, Debug)]

@@ -6,15 +6,16 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
+use pgoutbox_outbox::Transaction;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::Located;
+use pgoutbox_sink_kafka::log::{PartitionSpan, TopicRecord};
+
 use super::compared::{RecordMatch, identity};
 use super::encoding::normalize_id_header;
 use super::partitions::ComparedTopic;
 use super::{Comparison, identity_of};
-use crate::outbox::Transaction;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::Located;
-use crate::sink::kafka::log::{PartitionSpan, TopicRecord};
 
 /// How far a record's timestamp may precede its row's creation time because clocks differ.
 const MAX_CLOCK_SKEW_MS: i64 = 600_000;

@@ -6,6 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::MessageLocation;
+use pgoutbox_sink_kafka::log::TopicRecord;
 use serde::Serialize;
 
 use super::categories::EventCategories;
@@ -13,9 +16,6 @@ use super::compared::{ComparedEvent, Evidence, RowStatus, Verdict};
 use super::elsewhere::EventsElsewhere;
 use super::partitions::{ComparedTopic, PartitionTable};
 use super::resend_scope::ResendScope;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::MessageLocation;
-use crate::sink::kafka::log::TopicRecord;
 
 /// The maximum number of examples for each kind of deviation.
 pub const MAX_EXAMPLES: usize = 5;

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_primitives::advice::RESEND;
+use pgoutbox_primitives::timestamp::Timestamp;
+
 use super::categories::EventCategories;
 use super::compared::ComparedEvent;
-use crate::primitives::advice::RESEND;
-use crate::primitives::timestamp::Timestamp;
 
 /// Up to this many events are selected by their IDs.
 const MAX_IDS: usize = 50;

@@ -8,26 +8,26 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_store::receipts::schema::ReceiptAccess;
+use pgoutbox_postgres_store::receipts::{KnownTables, ReceiptSource, SourceIndex};
+use pgoutbox_postgres_store::{RelayView, parked};
+use pgoutbox_postgres_table::scan::{BlockScan, ScanLimits, TableFile};
+use pgoutbox_postgres_table::sql::{Condition, Expression};
+use pgoutbox_postgres_table::{Progress, Table};
+use pgoutbox_primitives::advice::RUN;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::Router;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::compared::{Evidence, RowStatus};
 use super::selection::tables_for_topic;
 use super::setup;
-use crate::config::{Config, PostgresConfig};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::receipts::{KnownTables, ReceiptSource, SourceIndex};
-use crate::postgres::store::{RelayView, parked};
-use crate::postgres::table::scan::{BlockScan, ScanLimits, TableFile};
-use crate::postgres::table::sql::{Condition, Expression};
-use crate::postgres::table::{Progress, Table};
-use crate::primitives::advice::RUN;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::Router;
 
 const SCAN_LIMITS: ScanLimits = ScanLimits {
     lock_timeout: Duration::from_secs(10),

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use crate::config::{
+use pgoutbox_config::{
     Config, PostgresConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
 };
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::Failure;
 
 /// Returns the tables to compare. A table under a column hold is an error, unless no route can send
 /// its events to `topic`.

@@ -13,16 +13,17 @@
 //! its own in `state.registry.receipts`, which says since when it has stored receipts without
 //! interruption.
 
+use pgoutbox_outbox::time_micros;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::{ReceiptHorizon, State};
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_postgres_store::receipts::{ReceiptFilter, ReceiptSource};
+use pgoutbox_postgres_table::{Progress, Table, precedes_rewrite};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+
 use super::compared::Evidence;
-use crate::outbox::time_micros;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::{ReceiptHorizon, State};
-use crate::postgres::store::RelayView;
-use crate::postgres::store::receipts::{ReceiptFilter, ReceiptSource};
-use crate::postgres::table::{Progress, Table, precedes_rewrite};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 
 // These are the values of `before_setup_sql` for a row that certainly, or possibly, predates the
 // setup.

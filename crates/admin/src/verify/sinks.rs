@@ -3,9 +3,9 @@
 
 use std::collections::HashMap;
 
-use crate::config::{Config, KafkaConfig, PostgresConfig, SinkConfig, TargetConfig};
-use crate::primitives::failure::Failure;
-use crate::sink::kafka::log::TopicLogs;
+use pgoutbox_config::{Config, KafkaConfig, PostgresConfig, SinkConfig, TargetConfig};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink_kafka::log::TopicLogs;
 
 pub(super) const KAFKA_CLIENT_ID: &str = "pgoutbox-verify";
 

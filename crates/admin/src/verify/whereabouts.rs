@@ -5,11 +5,12 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_relay::receipt::{Disposition, FinalOutcome, Receipt};
+use pgoutbox_sink::ClusterIdentity;
+use pgoutbox_sink_kafka::log::TopicLogs;
+
 use super::partitions::ComparedTopic;
-use crate::config::{Config, PostgresConfig};
-use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
-use crate::sink::ClusterIdentity;
-use crate::sink::kafka::log::TopicLogs;
 
 /// The name of the default sink, which only prints events, in a trial or a configuration without
 /// `sinks`. Old receipts can name it: up to release 0.6.0, a trial could continue from a polling

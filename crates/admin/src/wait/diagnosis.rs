@@ -3,15 +3,17 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres::preflight::{PreflightPurpose, preflight};
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_postgres_store::list_gaps;
+use pgoutbox_primitives::advice::{CHECK, RUN};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::start::test_sinks;
+use pgoutbox_sinks::start_sink;
 use tokio::time::timeout;
-
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::Settings;
-use crate::postgres::preflight::{PreflightPurpose, preflight};
-use crate::postgres::store::RelayView;
-use crate::primitives::advice::{CHECK, RUN};
-use crate::primitives::failure::Failure;
-use crate::sink::start::test_sinks;
 
 /// The time limit for the check of the database, and for the concurrent check of the sinks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,6 +21,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns the likely causes for one relay or shard: at most one from the database, and one from
 /// the sinks. Both are reported, because an unreachable broker can be the reason why no relay is
 /// active.
+#[boxed]
 pub async fn diagnose(config: &Config) -> Vec<Failure> {
     let database = async {
         let postgres_config = config.postgres()?;
@@ -58,7 +61,7 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
     }
 
     let RelayView { state, catalog, .. } = report.view?;
-    let gaps = state.gaps(&session?, source, &catalog, &settings.user).await;
+    let gaps = list_gaps(&state, &session?, source, &catalog, &settings.user).await;
     gaps.into_iter().filter(|gap| !gap.is_loss).find_map(|gap| {
         let message = format!("table `{}` has a gap: {}", gap.table?, gap.reason);
         Some(Failure::fixable(message).fix(gap.fix?))
@@ -68,7 +71,7 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
 /// Tests the sinks, and returns the failure of the first unavailable one. The message says "this
 /// host", because the relay may run on another.
 async fn find_sink_problem(config: &Config) -> Option<Failure> {
-    let Ok(results) = timeout(CHECK_TIMEOUT, test_sinks(config)).await else {
+    let Ok(results) = timeout(CHECK_TIMEOUT, test_sinks(start_sink, config)).await else {
         let failure = Failure::transient("a broker does not respond to this host");
         return Some(failure.fix(format!("restore the connection, which `{CHECK}` tests")));
     };

@@ -1,15 +1,16 @@
 //! Decides whether `pgoutbox wait` keeps waiting for parked events, or fails because they need an
 //! operator.
 
+use pgoutbox_config::{Config, PostgresConfig, SourceMode, WalBudget};
+use pgoutbox_outbox::ReplacedKey;
+use pgoutbox_postgres_store::parked::UndeliveredSummary;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::pause::Pauses;
+use pgoutbox_routing::Router;
+
 use super::undeliverable;
-use crate::config::{Config, PostgresConfig, SourceMode, WalBudget};
-use crate::outbox::ReplacedKey;
-use crate::postgres::store::parked::UndeliveredSummary;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::relay::pause::Pauses;
-use crate::routing::Router;
 
 /// Judges the parked events in each check of one `pgoutbox wait`.
 pub(super) struct ParkedCheck {

@@ -1,13 +1,14 @@
 //! Keeps `pgoutbox wait` from overlooking the rows of a polled table that a migration has renamed,
 //! so that it no longer has a configured name.
 
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::text_array;
-use crate::postgres::state::{State, TablePlan};
-use crate::postgres::store::RelayView;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::text_array;
+use pgoutbox_postgres_state::TablePlan;
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_postgres_store::superseded_table_fix;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for undelivered rows in renamed tables";
 
@@ -48,7 +49,7 @@ pub(super) async fn check(
                 // A slot may have delivered these rows before a switch to polling, but the table's
                 // progress does not record that.
                 let message = format!("{subject} has rows that are not known to be delivered");
-                return Err(Failure::fixable(message).fix(State::superseded_table_fix(table)));
+                return Err(Failure::fixable(message).fix(superseded_table_fix(table)));
             }
             return Ok(Some(format!("{subject} has undelivered rows")));
         }

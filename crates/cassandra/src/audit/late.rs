@@ -7,20 +7,20 @@ use std::convert::Infallible;
 use std::ops::Range;
 use std::time::Duration;
 
+use pgoutbox_config::Shard;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
 
-use crate::cassandra::offset::{Cursor, Offset, ago};
-use crate::cassandra::outbox::{Projection, Row};
-use crate::cassandra::preflight::{GroupConnection, is_in_expected_bucket};
-use crate::cassandra::scan::Scan;
-use crate::cassandra::store::requests::SweepRequest;
-use crate::cassandra::store::sent::SentLog;
-use crate::cassandra::store::unread::LateRowSearch;
-use crate::config::Shard;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
+use crate::offset::{Cursor, Offset, ago};
+use crate::outbox::{Projection, Row};
+use crate::preflight::{GroupConnection, is_in_expected_bucket};
+use crate::scan::Scan;
+use crate::store::requests::SweepRequest;
+use crate::store::sent::SentLog;
+use crate::store::unread::LateRowSearch;
 
 const SEARCH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The wait between the start of a session and the first check of whether a search is due.

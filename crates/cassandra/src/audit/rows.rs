@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use pgoutbox_config::Buckets;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+
 use super::AuditMode;
-use crate::cassandra::client::{Query, identifier};
-use crate::cassandra::merge::{BucketRange, MergeReader};
-use crate::cassandra::offset::{Offset, OffsetOrder, minute_of};
-use crate::cassandra::outbox::{Outbox, Projection, Row, RowId};
-use crate::cassandra::preflight::{GroupConnection, is_in_expected_bucket};
-use crate::cassandra::store::progress::{Progress, TopicProgress};
-use crate::cassandra::store::registry::TopicStart;
-use crate::cassandra::store::sent::{SentLog, SentRows};
-use crate::cassandra::store::unread::StrayBucket;
-use crate::config::Buckets;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use crate::client::{Query, identifier};
+use crate::merge::{BucketRange, MergeReader};
+use crate::offset::{Offset, OffsetOrder, minute_of};
+use crate::outbox::{Outbox, Projection, Row, RowId};
+use crate::preflight::{GroupConnection, is_in_expected_bucket};
+use crate::store::progress::{Progress, TopicProgress};
+use crate::store::registry::TopicStart;
+use crate::store::sent::{SentLog, SentRows};
+use crate::store::unread::StrayBucket;
 
 /// The undelivered rows of one bucket.
 #[derive(Clone, Debug, Default)]
@@ -70,6 +72,7 @@ impl UnreadRows {
 
 /// Records that an operator has resent these stray rows or accepted them as undelivered, so that
 /// the audit and the sweeps ignore them.
+#[boxed]
 pub async fn resolve_strays(
     connected: &GroupConnection,
     bucket: &StrayBucket,

@@ -8,6 +8,10 @@ use std::time::Duration;
 use openssl::error::ErrorStack;
 use openssl::ssl::{SslConnector, SslConnectorBuilder, SslFiletype, SslMethod, SslVerifyMode};
 use openssl::x509::store::X509StoreBuilder;
+use pgoutbox_config::{CassandraConfig, TlsFiles};
+use pgoutbox_net::password;
+use pgoutbox_net::system_roots::add_system_roots;
+use pgoutbox_primitives::failure::Failure;
 use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::{OpenSsl010Config, Session};
 use scylla::client::session_builder::SessionBuilder;
@@ -17,10 +21,6 @@ use scylla::statement::SerialConsistency;
 use tokio::time::timeout;
 
 use super::error;
-use crate::config::{CassandraConfig, TlsFiles};
-use crate::net::password;
-use crate::net::system_roots::add_system_roots;
-use crate::primitives::failure::Failure;
 
 /// The client's timeout for one request. It exceeds the server's own timeouts, whose errors are
 /// more informative.

@@ -5,14 +5,14 @@
 //! A failure that callers must recognize also gets one of the codes below, which
 //! `Failure::error_code` returns.
 
+use pgoutbox_primitives::advice::{CHECK, INIT};
+use pgoutbox_primitives::failure::Failure;
 use scylla::errors::{
     ConnectionError, ConnectionPoolError, ConnectionSetupRequestErrorKind, DbError, ExecutionError,
     MetadataError, NewSessionError, PrepareError, RequestAttemptError,
 };
 
 use super::{Consistency, TableName, identifier};
-use crate::primitives::advice::{CHECK, INIT};
-use crate::primitives::failure::Failure;
 
 const CONNECTIVITY_FIX: &str = "check that the nodes are up (`nodetool status`), and `contact_points`, `datacenter` \
                      and `tls` of `source.cassandra`";

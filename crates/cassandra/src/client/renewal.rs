@@ -5,15 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
 use scylla::client::caching_session::CachingSession;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::{debug, warn};
 
 use super::connect;
-use crate::config::CassandraConfig;
-use crate::primitives::failure::Failure;
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_CACHED_STATEMENTS: usize = 64;

@@ -5,6 +5,7 @@
 //! used.
 
 use bytes::Bytes;
+use pgoutbox_primitives::failure::Failure;
 use scylla::deserialize::row::ColumnIterator;
 use scylla::frame::response::result::{ColumnType, NativeType};
 use scylla::response::query_result::QueryResult;
@@ -13,8 +14,7 @@ use scylla::serialize::value::SerializeValue;
 use scylla::serialize::writers::{CellWriter, WrittenCellProof};
 use smallvec::SmallVec;
 
-use crate::cassandra::offset::Offset;
-use crate::primitives::failure::Failure;
+use crate::offset::Offset;
 
 /// A value that is bound to a statement. A number or text is converted to its column's integer or
 /// text type, and bytes are sent unchanged.

@@ -5,13 +5,14 @@
 //! *current* rows, the newest of the sample, because those show what the application's writers do
 //! now.
 
+use pgoutbox_config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, most_similar};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
+
 use super::Check;
-use crate::cassandra::listing::BucketHead;
-use crate::cassandra::offset::{Offset, minute_of};
-use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, most_similar};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
+use crate::listing::BucketHead;
+use crate::offset::{Offset, minute_of};
 
 /// Time zones differ by multiples of this many minutes.
 const ZONE_STEP_MINUTES: i64 = 15;
@@ -264,9 +265,10 @@ fn suggest_buckets_setting(configured: &Buckets, head: &BucketHead) -> Option<St
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::{Config, SourceConfig};
+
     use super::*;
-    use crate::cassandra::preflight::Outcome;
-    use crate::config::{Config, SourceConfig};
+    use crate::preflight::Outcome;
 
     /// Checks `rows` against two partitions and the YAML setting `buckets`, where `{}` is the
     /// default of UTC minutes. Each row is a partition and a bucket name, written at

@@ -5,20 +5,21 @@
 
 use std::collections::BTreeMap;
 
-use crate::cassandra::offset::{Cursor, Offset};
-use crate::cassandra::outbox::RowId;
-use crate::cassandra::preflight::GroupConnection;
-use crate::cassandra::scan::Chunk;
-use crate::cassandra::store::lease::LeaseRow;
-use crate::cassandra::store::locks::LockTable;
-use crate::cassandra::store::progress::TopicProgress;
-use crate::cassandra::store::registry::TopicStart;
-use crate::cassandra::store::requests::{ResendRequest, SweepRequest};
-use crate::cassandra::store::sent::SentLog;
-use crate::cassandra::store::table::StatePartition;
-use crate::config::Shard;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use pgoutbox_config::Shard;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+
+use crate::offset::{Cursor, Offset};
+use crate::outbox::RowId;
+use crate::preflight::GroupConnection;
+use crate::scan::Chunk;
+use crate::store::lease::LeaseRow;
+use crate::store::locks::LockTable;
+use crate::store::progress::TopicProgress;
+use crate::store::registry::TopicStart;
+use crate::store::requests::{ResendRequest, SweepRequest};
+use crate::store::sent::SentLog;
+use crate::store::table::StatePartition;
 
 /// The reason why the rows of one minute cannot be deleted yet.
 #[derive(Debug)]
@@ -113,7 +114,7 @@ impl Consumers {
             }
         }
         if relays.is_empty() {
-            return Err(crate::cassandra::store::registry::missing_state_failure(&config.group));
+            return Err(crate::store::registry::missing_state_failure(&config.group));
         }
         Ok(Self { topic: topic.to_owned(), relays, external_groups: others, locks })
     }

@@ -13,19 +13,19 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::Buckets;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use tracing::debug;
 
 use super::bucket_ranges;
-use crate::cassandra::client::ReadSplitter;
-use crate::cassandra::inventory::Inventory;
-use crate::cassandra::listing;
-use crate::cassandra::merge::MergeReader;
-use crate::cassandra::offset::{Offset, minute_of};
-use crate::cassandra::outbox::Projection;
-use crate::config::Buckets;
-use crate::primitives::failure::Failure;
+use crate::client::ReadSplitter;
+use crate::inventory::Inventory;
+use crate::listing;
+use crate::merge::MergeReader;
+use crate::offset::{Offset, minute_of};
+use crate::outbox::Projection;
 
 /// The maximum number of peeks in one step, unless a single minute needs more.
 const MAX_PEEKS_PER_STEP: usize = 512;

@@ -5,18 +5,18 @@
 
 use std::sync::Arc;
 
+use pgoutbox_outbox::{Position, Transaction};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::source::{Batch, Change, ReadFrom};
 use tokio::sync::mpsc;
 
 use super::ledger::{LedgerEntry, SharedLedger};
-use crate::cassandra::offset::Cursor;
-use crate::cassandra::outbox::{Outbox, Row, RowId};
-use crate::cassandra::store::parked::AbandonedRows;
-use crate::cassandra::store::progress::{Progress, TopicProgress};
-use crate::cassandra::store::sent::SentRows;
-use crate::outbox::{Position, Transaction};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::window::Window;
-use crate::relay::source::{Batch, Change, ReadFrom};
+use crate::offset::Cursor;
+use crate::outbox::{Outbox, Row, RowId};
+use crate::store::parked::AbandonedRows;
+use crate::store::progress::{Progress, TopicProgress};
+use crate::store::sent::SentRows;
 
 /// The sending end of a session's stream, with the progress of the pages that it has sent.
 pub(super) struct Feed {

@@ -12,16 +12,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::ledger::{LedgerEntry, SharedLedger};
-use crate::cassandra::store::lease::{Lease, is_retriable, renewal_interval};
-use crate::cassandra::store::progress::Progress;
-use crate::cassandra::store::sent::{SentLog, SentRows};
-use crate::outbox::Position;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
+use crate::store::lease::{Lease, is_retriable, renewal_interval};
+use crate::store::progress::Progress;
+use crate::store::sent::{SentLog, SentRows};
 
 /// Keeps the stored progress up to date, and the lease alive.
 pub(super) struct Keeper {

@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tracing::{info, warn};
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_relay::source::Health;
 
-use crate::cassandra::store::progress::Progress;
-use crate::cassandra::store::sent::SentRows;
-use crate::outbox::Position;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::relay::source::Health;
+use crate::store::progress::Progress;
+use crate::store::sent::SentRows;
 
 /// The limit on queued entries. Further entries are merged into the last one.
 const MAX_ENTRIES: usize = 1000;

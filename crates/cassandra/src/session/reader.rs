@@ -12,22 +12,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::backend::OpenContext;
 use tokio::time::{Instant, sleep};
 
 use super::feed::Feed;
 use super::resender::Resender;
 use super::sweeper::Sweeper;
-use crate::cassandra::audit::ResolvedStrays;
-use crate::cassandra::offset::{Cursor, ago};
-use crate::cassandra::outbox::Projection;
-use crate::cassandra::scan::Scan;
-use crate::cassandra::store::lease::is_retriable;
-use crate::cassandra::store::registry::TopicStart;
-use crate::cassandra::store::requests::{ResendRequest, SweepRequest};
-use crate::cassandra::store::sent::{SentLog, SentRows};
-use crate::cassandra::store::table::StatePartition;
-use crate::primitives::failure::Failure;
-use crate::relay::backend::OpenContext;
+use crate::audit::ResolvedStrays;
+use crate::offset::{Cursor, ago};
+use crate::outbox::Projection;
+use crate::scan::Scan;
+use crate::store::lease::is_retriable;
+use crate::store::registry::TopicStart;
+use crate::store::requests::{ResendRequest, SweepRequest};
+use crate::store::sent::{SentLog, SentRows};
+use crate::store::table::StatePartition;
 
 /// How often to check the state table for requested resends and sweeps.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -20,20 +20,20 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
-
-use crate::cassandra::store::progress::ResendProgress;
-use crate::cassandra::store::requests::ResendRequest;
-use crate::config::Config;
-use crate::outbox::{OutboxEvent, Role, Transaction};
-use crate::primitives::failure::Failure;
-use crate::relay::resend::{
+use pgoutbox_config::Config;
+use pgoutbox_outbox::{OutboxEvent, Role, Transaction};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::resend::{
     Attempts, MAX_RESEND_UPDATES, ResendOrder, ResendPage, ResendRejection, ResendResult,
     ResendTicket, ResendUpdate, ResentEvent, WatchRequest, log_not_sent,
 };
-use crate::report::resend::MAX_LISTED_REASONS;
-use crate::routing::Router;
+use pgoutbox_report::resend::MAX_LISTED_REASONS;
+use pgoutbox_routing::Router;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::store::progress::ResendProgress;
+use crate::store::requests::ResendRequest;
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The stored progress lists at most this many omitted keys, and as many rejected keys.

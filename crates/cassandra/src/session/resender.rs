@@ -13,22 +13,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_outbox::{Transaction, pairs};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::RESENT_HEADER;
 use tokio::time::Instant;
-use tracing::info;
 
 use super::feed::Feed;
 use super::redirect::{Redirect, RedirectedPage};
-use crate::cassandra::offset::Cursor;
-use crate::cassandra::outbox::Row;
-use crate::cassandra::resend::{self, Selection};
-use crate::cassandra::scan::{Chunk, Scan};
-use crate::cassandra::store::progress::ResendProgress;
-use crate::cassandra::store::requests::ResendRequest;
-use crate::cassandra::store::sent::SentRows;
-use crate::outbox::{Transaction, pairs};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::RESENT_HEADER;
+use crate::offset::Cursor;
+use crate::outbox::Row;
+use crate::resend::{self, Selection};
+use crate::scan::{Chunk, Scan};
+use crate::store::progress::ResendProgress;
+use crate::store::requests::ResendRequest;
+use crate::store::sent::SentRows;
 
 pub(super) struct Resender {
     /// The unfinished request, if there was one when the reader last read the stored requests.

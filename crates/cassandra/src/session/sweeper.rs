@@ -21,21 +21,21 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use tracing::warn;
+use pgoutbox_outbox::pairs;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
 
 use super::feed::Feed;
-use crate::cassandra::audit::ResolvedStrays;
-use crate::cassandra::followers::Followers;
-use crate::cassandra::offset::{Cursor, in_future};
-use crate::cassandra::outbox::{Projection, RowId};
-use crate::cassandra::scan::{Chunk, Scan};
-use crate::cassandra::store::registry::TopicStart;
-use crate::cassandra::store::sent::{SentLog, SentRows};
-use crate::outbox::pairs;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
+use crate::audit::ResolvedStrays;
+use crate::followers::Followers;
+use crate::offset::{Cursor, in_future};
+use crate::outbox::{Projection, RowId};
+use crate::scan::{Chunk, Scan};
+use crate::store::registry::TopicStart;
+use crate::store::sent::{SentLog, SentRows};
 
 const LATE_HEADER: &str = "pgoutbox-late";
 /// This header carries the time of the sweep. It changes the ID by which a receiver detects

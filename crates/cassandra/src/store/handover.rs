@@ -10,16 +10,16 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::lease::LeaseRow;
 use super::registry::{ConsumerGroup, Registry};
 use super::requests::unswept_from;
 use super::table::StatePartition;
-use crate::cassandra::client::Client;
-use crate::cassandra::offset::Offset;
-use crate::config::CassandraConfig;
-use crate::primitives::failure::Failure;
+use crate::client::Client;
+use crate::offset::Offset;
 
 /// The value of the state table's `kind` column for handover records.
 const KIND: &str = "handover";

@@ -8,13 +8,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::host;
 use tokio::time::Instant;
 
 use super::progress::Progress;
 use super::table::{StatePartition, to_json};
-use crate::cassandra::client::{Consistency, Param, Query};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::host;
+use crate::client::{Consistency, Param, Query};
 
 /// The value of the lease row's `kind` column. Its `name` is empty, and its column `meta` has the
 /// progress as JSON.
@@ -55,6 +56,7 @@ pub struct Lease {
 pub struct LeaseExpiry(Option<(i64, Instant)>);
 
 impl LeaseRow {
+    #[boxed]
     pub async fn read(partition: &StatePartition) -> Result<Option<Self>, Failure> {
         let query = partition.select("owner, version, meta", KIND, /* name */ "");
         let found = partition.client.run(&partition.table, &query, Consistency::Quorum).await?;
@@ -65,6 +67,7 @@ impl LeaseRow {
     }
 
     /// Creates the row without an owner, unless it exists.
+    #[boxed]
     pub async fn create(partition: &StatePartition) -> Result<(), Failure> {
         let text = format!(
             "INSERT INTO {} (relay, kind, name, version, meta) VALUES (?, '{KIND}', '', 0, ?) IF NOT EXISTS",
@@ -132,6 +135,7 @@ impl Lease {
     }
 
     /// Stores the progress, which also renews the lease.
+    #[boxed]
     pub async fn save(&mut self, progress: &Progress) -> Result<(), Failure> {
         // The progress is stored in `meta`, so the row's `body` column is not needed.
         let body = None;
@@ -162,6 +166,7 @@ impl Lease {
     }
 
     /// Completes any pending batch, and then applies `changes` atomically under the lease.
+    #[boxed]
     pub async fn write(&mut self, changes: Vec<Query>) -> Result<(), Failure> {
         self.flush().await?;
         self.queue(changes);
@@ -179,6 +184,7 @@ impl Lease {
 
     /// Sends the pending batch. It stays pending unless it has taken effect or certainly never
     /// will. This is safe to cancel.
+    #[boxed]
     pub async fn flush(&mut self) -> Result<(), Failure> {
         let Some((batch, is_sent)) = &mut self.pending else { return Ok(()) };
         let was_sent = std::mem::replace(is_sent, true);

@@ -13,15 +13,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 
 use super::progress::Progress;
-use crate::cassandra::client::{Client, Consistency, Param, Query, TableName, identifier};
-use crate::cassandra::offset::{Offset, OffsetOrder, in_future};
-use crate::cassandra::outbox::Outbox;
-use crate::cassandra::schema;
-use crate::config::CassandraConfig;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use crate::client::{Client, Consistency, Param, Query, TableName, identifier};
+use crate::offset::{Offset, OffsetOrder, in_future};
+use crate::outbox::Outbox;
+use crate::schema;
 
 /// How many lock rows are updated concurrently.
 const MAX_CONCURRENT_UPDATES: usize = 16;
@@ -86,6 +87,7 @@ impl LockTable {
     }
 
     /// Reads the locks of all groups.
+    #[boxed]
     pub async fn all(&self) -> Result<Vec<Lock>, Failure> {
         let columns = self.config.lock_columns.each_ref().map(|it| identifier(it)).join(", ");
         let query = Query::new(format!("SELECT {columns} FROM {}", self.name.cql()), []);
@@ -151,7 +153,7 @@ impl LockTable {
 
     /// Returns the CQL that deletes a group's locks for a topic, for an operator to run.
     pub fn delete_statement(&self, group: &str, topic: &str, partitions: &[u32]) -> String {
-        use crate::cassandra::client::literal;
+        use crate::client::literal;
         let [group_column, topic_column, partition, ..] =
             self.config.lock_columns.each_ref().map(|it| identifier(it));
         let partitions: Vec<_> = partitions.iter().map(u32::to_string).collect();

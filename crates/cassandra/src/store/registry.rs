@@ -6,15 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::advice::{DROP, INIT};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::table::StatePartition;
-use crate::cassandra::client::Client;
-use crate::cassandra::offset::{Cursor, Offset};
-use crate::config::CassandraConfig;
-use crate::primitives::advice::{DROP, INIT};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use crate::client::Client;
+use crate::offset::{Cursor, Offset};
 
 /// The version of the stored state that this release writes, and the newest that it reads.
 const STATE_FORMAT_VERSION: u32 = 1;
@@ -88,11 +89,13 @@ impl Registry {
         stored.into_iter().map(group).collect()
     }
 
+    #[boxed]
     pub async fn group(&self, name: &str) -> Result<Option<ConsumerGroup>, Failure> {
         Ok(self.groups().await?.into_iter().find(|group| group.name == name))
     }
 
     /// Reads the configured group. Fails unless it exists and has the configured number of shards.
+    #[boxed]
     pub async fn require_group(&self, config: &CassandraConfig) -> Result<ConsumerGroup, Failure> {
         let group =
             self.group(&config.group).await?.ok_or_else(|| missing_state_failure(&config.group))?;
@@ -117,6 +120,7 @@ impl Registry {
     }
 
     /// Registers a topic for the group. A topic that is already registered keeps its start.
+    #[boxed]
     pub async fn add_topic(
         &self,
         group: &ConsumerGroup,
@@ -147,6 +151,7 @@ impl Registry {
 
     /// Returns the time before which retention may have deleted the topic's rows, or `None` if it
     /// has deleted none.
+    #[boxed]
     pub async fn cleaned_before(&self, topic: &str) -> Result<Option<Timestamp>, Failure> {
         self.partition.get(CLEANED_KIND, topic).await
     }

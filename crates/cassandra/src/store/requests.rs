@@ -6,15 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::ResendRedirect;
 use serde::{Deserialize, Serialize};
 
 use super::progress::{Progress, TopicProgress};
 use super::table::StatePartition;
 use super::unread::StrayBucket;
-use crate::cassandra::offset::{Cursor, Offset};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::ResendRedirect;
+use crate::offset::{Cursor, Offset};
 
 /// The `kind` of a resend's rows. One row has the request. Its [`ResendExtension`] is in another,
 /// named after the request's time.
@@ -80,12 +81,14 @@ pub struct SweepRequest {
 
 impl ResendRequest {
     /// Reads the latest request, finished or not, without its extension.
+    #[boxed]
     pub async fn read(relay: &StatePartition) -> Result<Option<Self>, Failure> {
         relay.get(RESEND_KIND, REQUEST_ROW_NAME).await
     }
 
     /// Reads the latest request with its extension. Returns `None` if there is none, or `progress`
     /// shows that it has ended.
+    #[boxed]
     pub async fn read_unfinished(
         relay: &StatePartition,
         progress: &Progress,
@@ -106,6 +109,7 @@ impl ResendRequest {
     /// Stores this request in place of `old`, which is `None` for the first one, and deletes the
     /// extension of `old`. Returns `false` if another command has changed the stored request
     /// meanwhile.
+    #[boxed]
     pub async fn store(&self, relay: &StatePartition, old: Option<&Self>) -> Result<bool, Failure> {
         let mut stored = self.clone();
         if self.is_extended() {
@@ -124,6 +128,7 @@ impl ResendRequest {
     /// Cancels this request. The relay then only finishes the keys of which it has already resent a
     /// row. `force` also removes the request's topics, which ends the resend at once. Returns
     /// `false` if this is no longer the stored request.
+    #[boxed]
     pub async fn cancel(&self, relay: &StatePartition, force: bool) -> Result<bool, Failure> {
         let from = if force { BTreeMap::new() } else { self.from.clone() };
         let is_canceled = relay
@@ -157,12 +162,14 @@ impl ResendRequest {
 
 impl SweepRequest {
     /// Reads the latest request for each topic, paired with the topic's name.
+    #[boxed]
     pub async fn read(relay: &StatePartition) -> Result<Vec<(String, Self)>, Failure> {
         relay.list(SWEEP_KIND).await
     }
 
     /// Replaces the topic's request. A concurrent write may win, but the next cleaning or daily
     /// audit then repeats the request.
+    #[boxed]
     pub async fn store(&self, relay: &StatePartition, topic: &str) -> Result<(), Failure> {
         let old: Option<Self> = relay.get(SWEEP_KIND, topic).await?;
         relay.compare_and_set(SWEEP_KIND, topic, old.as_ref(), self).await.map(drop)

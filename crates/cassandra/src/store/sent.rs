@@ -11,14 +11,16 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 use super::table::StatePartition;
-use crate::cassandra::client::{Client, Consistency, Param, Query, TableName, split_into_batches};
-use crate::cassandra::offset::Offset;
-use crate::cassandra::outbox::RowId;
-use crate::cassandra::scan::Chunk;
-use crate::cassandra::schema;
-use crate::config::CassandraConfig;
-use crate::primitives::failure::Failure;
+use crate::client::{Client, Consistency, Param, Query, TableName, split_into_batches};
+use crate::offset::Offset;
+use crate::outbox::RowId;
+use crate::scan::Chunk;
+use crate::schema;
 
 /// An entry has a 16-byte offset and a 4-byte partition number.
 const ENTRY_BYTES: usize = 20;
@@ -80,6 +82,7 @@ impl SentLog {
 
     /// Records `rows`, and removes each minute from them once it is written. After a failure,
     /// `rows` has the unwritten minutes.
+    #[boxed]
     pub async fn write(&self, rows: &mut SentRows) -> Result<(), Failure> {
         let text: Arc<str> = format!(
             "INSERT INTO {} (relay, topic, minute, second, page, offsets) VALUES (?, ?, ?, ?, ?, ?)",

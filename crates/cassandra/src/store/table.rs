@@ -7,13 +7,14 @@
 //! Paxos gives a partition.
 
 use bytes::Bytes;
+use pgoutbox_config::CassandraConfig;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::cassandra::client::{Client, Consistency, Param, Query, TableName};
-use crate::cassandra::schema;
-use crate::config::CassandraConfig;
-use crate::primitives::failure::Failure;
+use crate::client::{Client, Consistency, Param, Query, TableName};
+use crate::schema;
 
 /// One partition of the table.
 #[derive(Clone, Debug)]
@@ -74,6 +75,7 @@ impl StatePartition {
         .await
     }
 
+    #[boxed]
     pub async fn remove(&self, kind: &str, name: &str) -> Result<(), Failure> {
         let text = format!("DELETE FROM {} WHERE {ROW_CONDITION} IF EXISTS", self.table.cql());
         self.apply(Query::new(text, [(*self.key).into(), kind.into(), name.into()])).await.map(drop)
@@ -88,6 +90,7 @@ impl StatePartition {
     }
 
     /// Runs a conditional statement, and returns whether it took effect.
+    #[boxed]
     pub async fn apply(&self, query: Query) -> Result<bool, Failure> {
         Ok(self.client.run(&self.table, &query, Consistency::Quorum).await?.is_applied())
     }

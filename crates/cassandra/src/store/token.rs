@@ -2,12 +2,13 @@
 //!
 //! The token is in the state of the group's first shard, so that `drop` deletes it.
 
+use pgoutbox_config::Secret;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::instances::StoredToken;
 use serde::{Deserialize, Serialize};
 
 use super::registry::{ConsumerGroup, Registry};
-use crate::config::Secret;
-use crate::primitives::failure::Failure;
-use crate::relay::instances::StoredToken;
 
 /// The `kind` and the `name` of the token's row.
 const TOKEN_KIND: &str = "token";
@@ -19,6 +20,7 @@ struct TokenDocument {
 }
 
 /// Returns the stored token, or `None` if no instance has stored one yet.
+#[boxed]
 pub async fn read(
     registry: &Registry,
     group: &ConsumerGroup,

@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_report::lag::UnreadStatus;
 use serde::{Deserialize, Serialize};
 
 use super::table::StatePartition;
-use crate::cassandra::outbox::Bucket;
-use crate::primitives::advice::Advice;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::report::lag::UnreadStatus;
+use crate::outbox::Bucket;
 
 // These are the values of the state table's `kind` and `name` columns for the single row that holds
 // the result.
@@ -55,12 +56,14 @@ pub struct LateRowSearch {
 }
 
 impl LateRowSearch {
+    #[boxed]
     pub async fn read(state_partition: &StatePartition) -> Result<Option<Self>, Failure> {
         state_partition.get(KIND, LATE_SEARCH_ROW_NAME).await
     }
 
     /// Stores this search in place of `old`. Does nothing if another search has replaced `old`
     /// meanwhile.
+    #[boxed]
     pub async fn store(
         &self,
         state_partition: &StatePartition,
@@ -71,12 +74,14 @@ impl LateRowSearch {
 }
 
 impl UnreadBuckets {
+    #[boxed]
     pub async fn read(state_partition: &StatePartition) -> Result<Option<Self>, Failure> {
         state_partition.get(KIND, ROW_NAME).await
     }
 
     /// Stores this result in place of `old`. Does nothing if another audit has replaced `old`
     /// meanwhile.
+    #[boxed]
     pub async fn store(
         &self,
         state_partition: &StatePartition,

@@ -1,7 +1,7 @@
 //! Lists the metrics that alert rules can check, with their names and units. The rule parser and
 //! the alert messages use this list, and `service::status` measures the values.
 
-use crate::primitives::unit::{show_bytes, show_seconds};
+use pgoutbox_primitives::unit::{show_bytes, show_seconds};
 
 /// A metric that alert rules compare with a threshold. If it is also exported to Prometheus, it has
 /// the same name there, with the prefix `pgoutbox_`.

@@ -7,9 +7,9 @@
 
 use hyper::Uri;
 
-use crate::config::field::{Field, Fields};
-use crate::config::tls::parse_tls;
-use crate::config::{ConfigError, Secret, TlsFiles, percent_decode};
+use crate::field::{Field, Fields};
+use crate::tls::parse_tls;
+use crate::{ConfigError, Secret, TlsFiles, percent_decode};
 
 /// An HTTP server that receives alerts.
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ pub(super) fn parse_receiver(
 
 /// Parses an endpoint, which is either a URL or a map with `url`, credentials and `tls`. The error
 /// for an invalid URL suggests `example_url`.
-pub(in crate::config) fn parse_endpoint(
+pub(crate) fn parse_endpoint(
     field: &Field<'_>,
     example_url: &str,
 ) -> Result<EndpointConfig, ConfigError> {
@@ -91,7 +91,7 @@ pub(in crate::config) fn parse_endpoint(
 
 /// Parses the keys of an endpoint from a map that may also have other keys. Explicit credentials
 /// override those in the URL.
-pub(in crate::config) fn parse_endpoint_settings(
+pub(crate) fn parse_endpoint_settings(
     fields: &Fields<'_>,
     example_url: &str,
 ) -> Result<EndpointConfig, ConfigError> {
@@ -171,7 +171,7 @@ fn parse_userinfo(field: &Field<'_>, userinfo: &str) -> Result<Credentials, Conf
 
 /// Returns `(is_tls, host, port)` for a connection to `url`, or `None` if its host or port is
 /// invalid.
-pub(crate) fn http_address(url: &Uri) -> Option<(bool, &str, u16)> {
+pub fn http_address(url: &Uri) -> Option<(bool, &str, u16)> {
     let authority = url.authority()?;
     let host = url.host()?;
     let is_tls = url.scheme_str() == Some("https");

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::metric::{AlertMetric as M, Unit, WAL_STATUSES};
 use super::{AlertRule, Bound, Severity, is_valid_name, parse_labels};
-use crate::config::field::{EIB, Field, Fields};
-use crate::config::{ConfigError, did_you_mean, most_similar};
+use crate::field::{EIB, Field, Fields};
+use crate::{ConfigError, did_you_mean, most_similar};
 
 const KEYS: [&str; 10] = [
     "name",
@@ -54,7 +54,7 @@ macro_rules! runbook {
     ($page:literal) => {
         Runbook {
             page: $page,
-            text: include_str!(concat!("../../../docs/runbooks/", $page, ".md")),
+            text: include_str!(concat!("../../../../docs/runbooks/", $page, ".md")),
         }
     };
 }

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::*;
-use crate::config::Config;
+use crate::Config;
 
 /// Parses `alerts` as the body of the section, which begins on line 3 of a file named
 /// `/etc/pgoutbox.yaml`.
@@ -292,7 +292,7 @@ fn the_defaults_setting_accepts_booleans_as_well_as_on_and_off() {
     for (word, has_rules) in [("off", false), ("false", false), ("on", true), ("true", true)] {
         let text = format!("{{source: {{postgres: {{url: x}}}}, alerts: {{defaults: {word}}}}}");
         let file = None;
-        let config = crate::config::Config::parse(&text, file, /* env */ &|_| None).unwrap();
+        let config = crate::Config::parse(&text, file, /* env */ &|_| None).unwrap();
         assert_eq!(config.alerts.rules.is_empty(), !has_rules, "{word}");
     }
 }

@@ -4,12 +4,13 @@
 //! The sink checks the limits that depend on the row, such as the size and the headers of
 //! `headers_from`.
 
-use crate::config::field::Fields;
-use crate::config::{AmazonConfig, BodyEncoding, CloudEventsMode, ConfigError, RouteConfig};
-use crate::schema::RecordPart;
+use pgoutbox_schema::RecordPart;
+
+use crate::field::Fields;
+use crate::{AmazonConfig, BodyEncoding, CloudEventsMode, ConfigError, RouteConfig};
 
 /// Checks `route`, which was parsed from `fields`, against the limits of its `sink`.
-pub(in crate::config) fn check_route(
+pub(crate) fn check_route(
     fields: &Fields<'_>,
     route: &RouteConfig,
     sink_name: &str,

@@ -1,7 +1,7 @@
 //! Tests the settings of SQS and SNS sinks, and the routes that they refuse.
 
-use crate::config::tests::{SLOT_LINE, config_text, parse};
-use crate::config::{AmazonConfig, AmazonService, Config};
+use crate::tests::{SLOT_LINE, config_text, parse};
+use crate::{AmazonConfig, AmazonService, Config};
 
 const SQS: &str = "sqs: {}";
 

@@ -3,7 +3,7 @@
 
 use super::keys::is_libpq_key;
 use super::{ConninfoError, Pairs, prisma};
-use crate::config::percent_decode;
+use crate::percent_decode;
 
 /// A URL without its scheme.
 pub(super) struct Url<'a> {
@@ -57,7 +57,7 @@ pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
 }
 
 /// Returns whether `key` is a known query parameter of a `postgres://` URL.
-pub(crate) fn is_known_parameter(key: &str) -> bool {
+pub fn is_known_parameter(key: &str) -> bool {
     is_libpq_key(key) || key == "ssl" || prisma::is_parameter(key)
 }
 

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::config::tests::parse;
-use crate::config::{Config, ConfigFile, PasswordSource, SinkConfig};
+use crate::tests::parse;
+use crate::{Config, ConfigFile, PasswordSource, SinkConfig};
 
 /// Creates a directory with `files`, each of which is a relative path and a text.
-pub(in crate::config) fn directory_with(files: &[(&str, &str)]) -> TempDir {
+pub(crate) fn directory_with(files: &[(&str, &str)]) -> TempDir {
     let directory = TempDir::new().unwrap();
     for (name, text) in files {
         let path = directory.path().join(name);
@@ -20,7 +20,7 @@ pub(in crate::config) fn directory_with(files: &[(&str, &str)]) -> TempDir {
 }
 
 /// Returns the text of `error` with the paths in it relative to `directory`.
-pub(in crate::config) fn relative(directory: &TempDir, error: &impl ToString) -> String {
+pub(crate) fn relative(directory: &TempDir, error: &impl ToString) -> String {
     error.to_string().replace(&format!("{}/", directory.path().display()), "")
 }
 

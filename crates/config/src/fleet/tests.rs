@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use tempfile::TempDir;
 
 use super::*;
-use crate::config::extends::tests::{directory_with, relative};
+use crate::extends::tests::{directory_with, relative};
 
 const BASE: (&str, &str) = ("_base.yaml", "sinks: {events: {kafka: {brokers: 'k:1'}}}\n");
 

@@ -11,20 +11,22 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::json_schema;
-use crate::config::expand::ParseContext;
-use crate::config::field::{Field, Yaml};
-use crate::config::{AlertMetric, root, text, yaml};
+use crate::expand::ParseContext;
+use crate::field::{Field, Yaml};
+use crate::{AlertMetric, root, text, yaml};
+
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// Returns configurations that together use every key.
 fn samples() -> Vec<String> {
-    let documents = include_str!("../../../tests/surface/every-key.yaml").split("\n---\n");
+    let documents = include_str!("../../../../tests/surface/every-key.yaml").split("\n---\n");
     documents.map(str::to_owned).collect()
 }
 
 /// Returns the contents of the files with `extension` in `folder`, which is relative to the crate's
 /// root.
 fn read_files(folder: &str, extension: &str) -> Vec<String> {
-    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
+    let entries = fs::read_dir(Path::new(REPOSITORY).join(folder)).unwrap();
     let paths = entries
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|found| found == extension));
@@ -110,8 +112,7 @@ fn the_schema_has_the_parsers_keys_and_choices() {
     let schema: Value = serde_json::from_str(&json_schema()).unwrap();
     let mut parsed_maps = BTreeSet::new();
     // The samples find their payload schemas through this variable.
-    let env =
-        |name: &str| (name == "CARGO_MANIFEST_DIR").then(|| env!("CARGO_MANIFEST_DIR").to_owned());
+    let env = |name: &str| (name == "CARGO_MANIFEST_DIR").then(|| REPOSITORY.to_owned());
     for sample in samples() {
         let context = ParseContext::new(&env, &text::read, PathBuf::new());
         let file = yaml::parse(&sample, &context).unwrap();

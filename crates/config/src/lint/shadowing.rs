@@ -1,7 +1,7 @@
 //! Finds the routes that get no event, because an earlier route matches everything that they match.
 
 use super::ConfigWarning;
-use crate::config::{Condition, MatchConfig, RouteConfig};
+use crate::{Condition, MatchConfig, RouteConfig};
 
 pub(super) fn warnings(routes: &[RouteConfig]) -> Vec<ConfigWarning> {
     let mut warnings = Vec::new();
@@ -42,7 +42,7 @@ fn implies(narrow: &Condition, wide: &Condition) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     fn is_shadowed(first: &str, second: &str) -> bool {
         let text = format!(

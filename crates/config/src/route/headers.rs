@@ -2,8 +2,8 @@
 //! the top-level `headers`, which override the source's default headers.
 
 use super::RouteDefaults;
-use crate::config::field::Field;
-use crate::config::{ConfigError, Location, SinkConfig, TemplateText};
+use crate::field::Field;
+use crate::{ConfigError, Location, SinkConfig, TemplateText};
 
 /// The maximum number of headers in a route. Headers are indexed by a `u8`, which must also cover
 /// the default headers and the CloudEvents attributes.
@@ -86,8 +86,8 @@ pub(super) fn parse_headers(
 
 #[cfg(test)]
 mod tests {
-    use crate::config::tests::{config_text, parse};
-    use crate::config::{Config, TemplatePart};
+    use crate::tests::{config_text, parse};
+    use crate::{Config, TemplatePart};
 
     /// Returns each route's headers, as `name=value` with the names of placeholders as values.
     fn headers(config: &Config) -> Vec<String> {

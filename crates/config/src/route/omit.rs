@@ -4,8 +4,8 @@
 //! the route sends, and must not look like the syntax of another tool, such as `items[*].email`.
 
 use super::RouteConfig;
-use crate::config::field::Field;
-use crate::config::{ColumnConfig, ConfigError, Location, TableConfig, TemplateText};
+use crate::field::Field;
+use crate::{ColumnConfig, ConfigError, Location, TableConfig, TemplateText};
 
 /// The most member names in one path. This bounds the recursion that removes the member.
 const MAX_PATH_DEPTH: usize = 64;

@@ -6,8 +6,8 @@
 
 use serde_json::Value;
 
-use crate::config::Config;
-use crate::config::tests::{FULL_CONFIG, RABBITMQ_CONFIG, SLOT_LINE, config_text, parse};
+use crate::Config;
+use crate::tests::{FULL_CONFIG, RABBITMQ_CONFIG, SLOT_LINE, config_text, parse};
 
 #[test]
 fn the_output_includes_the_defaults() {

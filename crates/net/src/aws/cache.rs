@@ -16,14 +16,16 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use pgoutbox_config::AwsIam;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::identity::{Identity, expired_failure};
 use super::signer::Signer;
-use crate::config::AwsIam;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
 
 /// How long before their expiry credentials are refreshed. EC2 provides new ones at least this
 /// early.
@@ -66,6 +68,7 @@ impl CredentialCache {
     }
 
     /// Returns unexpired credentials. It waits for a lookup only if the cache has none.
+    #[boxed]
     pub async fn signer(&self) -> Result<Signer, Failure> {
         self.start_lookup_if(LookupReason::Refresh, CacheState::is_refresh_due);
         self.wait_for_lookup_unless(|state| state.valid_signer().is_some()).await;
@@ -78,6 +81,7 @@ impl CredentialCache {
     /// Returns a replacement for the credentials that AWS has `rejected`. Returns `None` if the
     /// provider has no others, so that repeating the request is pointless, and an error if the last
     /// lookup failed.
+    #[boxed]
     pub async fn replace(&self, rejected: &Signer) -> Result<Option<Signer>, Failure> {
         let replacement = |state: &CacheState| {
             state.valid_signer().filter(|signer| !signer.has_same_keys(rejected)).cloned()
@@ -169,7 +173,7 @@ impl CacheState {
                 // Warn only while the old credentials are valid. Afterwards, the requests fail and
                 // report this failure themselves.
                 if self.last_failure.is_none() && self.valid_signer().is_some() {
-                    tracing::warn!(
+                    log::warn!(
                         error = %failure,
                         "cannot refresh the AWS credentials; keeping the current ones and retrying"
                     );

@@ -14,10 +14,10 @@ use aws_smithy_runtime_api::client::runtime_components::RuntimeComponents;
 use aws_smithy_types::body::SdkBody;
 use bytes::Bytes;
 use hyper::Response;
+use pgoutbox_config::TlsFiles;
 use reqwest::{Method, Url};
 
-use crate::config::TlsFiles;
-use crate::net::http_client::{HttpError, HttpOptions, Transport, is_temporary};
+use crate::http_client::{HttpError, HttpOptions, Transport, is_temporary};
 
 /// Fragments of the STS error responses that report a transient failure although their status
 /// is 400.

@@ -8,6 +8,7 @@ use std::env;
 
 use aws_config::profile::ProfileSet;
 use aws_runtime::env_config::property::PropertiesKey;
+use pgoutbox_primitives::boxed;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct EndpointSettings {
@@ -31,6 +32,7 @@ pub struct ConfiguredUrl {
 impl EndpointSettings {
     /// Reads the settings for `service`, which is `sqs` or `sns`. Like the SDK, it continues
     /// without a profile file that cannot be parsed.
+    #[boxed]
     pub async fn load(service: &str) -> Self {
         // These defaults are the real file system, the process's environment and the standard
         // profile files.

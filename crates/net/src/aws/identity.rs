@@ -12,13 +12,13 @@ use aws_config::sts::AssumeRoleProvider;
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::ProvideCredentials as _;
+use pgoutbox_config::{AwsIam, AwsRole};
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::timeout;
 
 use super::connector::Connector;
 use super::sdk_error::credentials_failure;
 use super::session_name;
-use crate::config::{AwsIam, AwsRole};
-use crate::primitives::failure::Failure;
 
 /// The time limit for the whole lookup, including the SDK's retries.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);

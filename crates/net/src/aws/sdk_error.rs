@@ -11,9 +11,9 @@ use std::iter::successors;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_smithy_types::error::ErrorMetadata;
 use hyper::header::InvalidHeaderValue;
+use pgoutbox_primitives::failure::Failure;
 
-use crate::net::http_client::HttpError;
-use crate::primitives::failure::Failure;
+use crate::http_client::HttpError;
 
 /// In an error about `credential_process`, the program's output follows one of these markers.
 const PROCESS_OUTPUT_MARKERS: [&str; 2] = [". Stderr:", ", could not parse response"];

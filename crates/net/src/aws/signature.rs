@@ -9,9 +9,9 @@ use aws_sigv4::http_request::{
     SignableBody, SignableRequest, SignatureLocation, SigningSettings, sign,
 };
 use aws_sigv4::sign::v4::SigningParams;
+use pgoutbox_primitives::failure::Failure;
 
-use crate::net::http_client::encode_url_component;
-use crate::primitives::failure::Failure;
+use crate::http_client::encode_url_component;
 
 /// How long MSK and RDS accept a token.
 pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(900);

@@ -6,9 +6,9 @@ use std::time::SystemTime;
 use aws_sigv4::http_request::{SignableBody, SignableRequest, SigningSettings, sign};
 use aws_sigv4::sign::v4::SigningParams;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
+use pgoutbox_primitives::failure::Failure;
 
 use super::identity::Identity;
-use crate::primitives::failure::Failure;
 
 /// One set of credentials and their region. Get one from the
 /// [`CredentialCache`](super::CredentialCache) for each request.

@@ -11,6 +11,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::TlsFiles;
 use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder, Request, Response, Url};
 use rustls::ClientConfig;
@@ -20,8 +21,7 @@ use tokio::time::Instant;
 use super::error::{HttpError, root_cause_message};
 use super::pool::{MAX_AGE, RenewedPool};
 use super::redirect::{self, RedirectedRequest};
-use crate::config::TlsFiles;
-use crate::net::tls;
+use crate::tls;
 
 pub const USER_AGENT: &str = concat!("pgoutbox/", env!("CARGO_PKG_VERSION"));
 
@@ -43,7 +43,7 @@ pub(super) struct ServerClients {
 
 /// The settings that `reqwest` takes for a whole client.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::net) struct HttpOptions {
+pub(crate) struct HttpOptions {
     pub may_use_proxy: bool,
     /// The kind of request whose safe redirects are followed. With `None`, no redirect is
     /// followed.

@@ -5,8 +5,9 @@ use std::error::Error;
 use std::iter::successors;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+
 use super::redirect::RefusedRedirect;
-use crate::primitives::failure::Failure;
 
 /// How long to wait for the headers of a response, and then again for its body.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

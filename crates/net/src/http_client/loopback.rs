@@ -5,15 +5,16 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{HeaderMap, Method, Response};
+use pgoutbox_config::TlsFiles;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use reqwest::{Body, Client};
 
 use super::HttpResult;
 use super::clients::HttpOptions;
 use super::error::{HttpError, root_cause_message};
 use super::transport::MAX_RESPONSE_BODY_BYTES;
-use crate::config::TlsFiles;
-use crate::net::tls;
-use crate::primitives::failure::Failure;
+use crate::tls;
 
 /// One client for any number of local servers. It uses no proxy, follows no redirect, repeats no
 /// request, and leaves the time limit to its caller.
@@ -33,6 +34,7 @@ impl LoopbackClient {
     }
 
     /// Sends a request, and reads the whole response. `target` is a path with any query.
+    #[boxed]
     pub async fn send(
         &self,
         address: SocketAddr,

@@ -16,24 +16,24 @@ const MAX_AGE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 type ClientFactory = Box<dyn Fn() -> reqwest::Result<Client> + Send + Sync>;
 
 /// An HTTP client that is replaced, together with its pooled connections, when it gets too old.
-pub(crate) struct RenewedPool {
+pub struct RenewedPool {
     build: ClientFactory,
     /// The client in use, and when it was built.
     current: Mutex<(Client, Instant)>,
 }
 
 impl RenewedPool {
-    pub(crate) fn new(build: ClientFactory) -> reqwest::Result<Self> {
+    pub fn new(build: ClientFactory) -> reqwest::Result<Self> {
         Ok(Self { current: Mutex::new((build()?, Instant::now())), build })
     }
 
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         self.renew_if_older_than(MAX_AGE)
     }
 
     /// Replaces the client early after a failed request, because new connections may reach a
     /// healthy server.
-    pub(crate) fn on_failure(&self) {
+    pub fn on_failure(&self) {
         self.renew_if_older_than(MAX_AGE_AFTER_FAILURE);
     }
 
@@ -57,7 +57,7 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::net::tls::config_without_roots;
+    use crate::tls::config_without_roots;
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_shortens_the_life_of_a_client() {

@@ -20,7 +20,7 @@ pub struct RefusedRedirect {
 
 /// The properties of a request that decide which redirects are safe for it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::net) struct RedirectedRequest {
+pub(crate) struct RedirectedRequest {
     pub is_get: bool,
     /// Whether the request has a password, a token or a TLS client certificate. If so, a redirect
     /// to another origin is refused. Removing the `Authorization` header would not be enough,

@@ -6,12 +6,12 @@
 use std::time::{Duration, SystemTime};
 
 use hyper::Response;
+use pgoutbox_primitives::backoff::BackoffPolicy;
 use reqwest::StatusCode;
 use reqwest::header::RETRY_AFTER;
 use tokio::time::sleep;
 
 use super::HttpResult;
-use crate::primitives::backoff::BackoffPolicy;
 
 /// How many attempts may follow the first one.
 const MAX_RETRIES: u32 = 2;

@@ -7,21 +7,21 @@
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Response;
 use hyper_util::client::proxy::matcher::Matcher;
+use pgoutbox_config::TlsFiles;
+use pgoutbox_primitives::log::warn;
 use reqwest::{Body, Method, RequestBuilder, Url};
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::HttpResult;
 use super::clients::{HttpOptions, ServerClients};
 use super::error::{HttpError, RESPONSE_TIMEOUT, error_chain, root_cause_message};
 use super::redirect::RefusedRedirect;
-use crate::config::TlsFiles;
-use crate::net::tls;
+use crate::tls;
 
 pub(super) const MAX_RESPONSE_BODY_BYTES: usize = 32 << 20;
 
 /// An HTTP client for one URL.
-pub(in crate::net) struct Transport<'a> {
+pub(crate) struct Transport<'a> {
     files: TlsFiles,
     options: HttpOptions,
     /// The `host:port` of the proxy, if requests use one.
@@ -34,7 +34,7 @@ pub(in crate::net) struct Transport<'a> {
 impl<'a> Transport<'a> {
     /// Creates the transport without connecting. It fails if the certificates that `url` needs are
     /// unusable.
-    pub(in crate::net) fn new(
+    pub(crate) fn new(
         url: &Url,
         name: &'a str,
         files: &TlsFiles,
@@ -51,7 +51,7 @@ impl<'a> Transport<'a> {
     }
 
     /// Sends a request. If `is_repeatable` is set, it is sent once more if its connection breaks.
-    pub(in crate::net) async fn send(
+    pub(crate) async fn send(
         &self,
         method: Method,
         is_repeatable: bool,

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use hyper::{Request, Response};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use parking_lot::Mutex;
+use pgoutbox_config::TlsFiles;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
 use prost::Message as _;
 
 use super::{env_var, otlp_env_var};
-use crate::config::TlsFiles;
-use crate::net::http_client::{HttpOptions, Transport, is_localhost, join_url};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
+use crate::http_client::{HttpOptions, Transport, is_localhost, join_url};
 
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
 

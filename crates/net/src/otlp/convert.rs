@@ -8,9 +8,8 @@ use std::time::{Duration, SystemTime};
 use opentelemetry::trace::{Link, SpanContext, SpanKind, Status, TraceFlags, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
-
-use crate::primitives::span::SendSpan;
-use crate::primitives::timestamp::Timestamp;
+use pgoutbox_primitives::span::SendSpan;
+use pgoutbox_primitives::timestamp::Timestamp;
 
 /// Builds a child of the span in which the application wrote the event, with a link to that parent.
 pub(super) fn span_data(span: SendSpan) -> SpanData {

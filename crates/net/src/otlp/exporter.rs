@@ -14,18 +14,18 @@ use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _, WithHttp
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
 use percent_encoding::percent_decode_str;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::metrics::SpanMetrics;
+use pgoutbox_primitives::span::{SendSpan, SpanQueue};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::client::{CollectorClient, ExportProblem};
 use super::convert::span_data;
 use super::sampler::sampler;
 use super::{env_var, otlp_env_var};
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::metrics::SpanMetrics;
-use crate::primitives::span::{SendSpan, SpanQueue};
 
 /// The largest value that is accepted for an `OTEL_BSP_*` variable.
 const MAX_SETTING_VALUE: usize = 1_000_000;

@@ -7,7 +7,7 @@
 use opentelemetry::Context;
 use opentelemetry::trace::SpanKind;
 use opentelemetry_sdk::trace::{Sampler, SamplingDecision, ShouldSample as _};
-use tracing::warn;
+use pgoutbox_primitives::log::warn;
 
 /// Returns a function that takes a trace ID and tells whether to export that trace's spans. `name`
 /// and `argument` are the values of `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG`.

@@ -9,6 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Response, StatusCode};
+use pgoutbox_config::{EndpointConfig, RegistryConfig};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
+use pgoutbox_schema::{IdType, SchemaTexts, Subject};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -16,11 +21,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::context::{qualifier_of_subject, relative_to_url};
 use super::rules::RuleSet;
-use crate::config::{EndpointConfig, RegistryConfig};
-use crate::net::http_client::{HttpError, Peer, encode_url_component, is_temporary, retry_after};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::schema::{IdType, SchemaTexts, Subject};
+use crate::http_client::{HttpError, Peer, encode_url_component, is_temporary, retry_after};
 
 /// How many artifacts to request from Apicurio at once.
 const ARTIFACTS_PER_PAGE: usize = 500;
@@ -380,7 +381,7 @@ impl<'a> RegistryClient<'a> {
             }
 
             if retries >= SILENT_RATE_LIMIT_RETRIES {
-                tracing::warn!(
+                log::warn!(
                     "schema registry `{address}` keeps returning rate limit errors; still waiting"
                 );
             }

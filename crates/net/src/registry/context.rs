@@ -7,7 +7,7 @@
 
 use percent_encoding::percent_decode_str;
 
-use crate::net::http_client::join_url;
+use crate::http_client::join_url;
 
 /// Returns the qualifier with which `subject` begins, if it has one.
 pub(super) fn qualifier_of_subject(subject: &str) -> Option<&str> {

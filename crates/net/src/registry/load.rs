@@ -12,15 +12,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use pgoutbox_config::{
+    AvroConfig, RegistryConfig, RouteConfig, SchemaConfig, TargetConfig, TemplatePart, TemplateText,
+};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_schema::{AvroSchema, IdType, SchemaVersion, SchemaVersions, Subjects};
 use tokio::time::Instant;
 
 use super::client::RegistryClient;
 use super::versions::VersionSource;
-use crate::config::{
-    AvroConfig, RegistryConfig, RouteConfig, SchemaConfig, TargetConfig, TemplatePart, TemplateText,
-};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::schema::{AvroSchema, IdType, SchemaVersion, SchemaVersions, Subjects};
 
 /// If a topic template matches more subjects than this, a relay preloads none, and loads each at
 /// its first use.
@@ -65,6 +66,7 @@ pub struct LoadedSchemas {
 
 /// Fetches and compiles the routes' schemas, and stores them in the `subjects` field of each schema
 /// setting.
+#[boxed]
 pub async fn load(
     routes: &mut [RouteConfig],
     purpose: LoadPurpose,
@@ -91,6 +93,7 @@ pub async fn load(
 
 /// Loads the registry's rules, such as those for encryption, into `config.subjects`. `version` is
 /// the schema version with whose ID the `schema` setting prefixes each payload.
+#[boxed]
 pub async fn load_prefix_rules(
     config: &mut SchemaConfig,
     version: u32,
@@ -107,6 +110,7 @@ pub async fn load_prefix_rules(
 /// ID. `id_type` says which of its two kinds of ID an Apicurio registry should look up. `subject`
 /// is the route's subject, if it has a fixed one, and may name the schema context to which the ID
 /// belongs.
+#[boxed]
 pub async fn avro_by_id(
     registry: &RegistryConfig,
     id_type: IdType,
@@ -328,11 +332,11 @@ fn may_produce(template: &TemplateText, topic: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::Config;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::config::Config;
 
     #[tokio::test]
     async fn a_proxys_error_page_for_a_listed_subject_is_an_outage() {

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use pgoutbox_config::RouteConfig;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_schema::{Subject, Subjects};
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tracing::{info, warn};
 
 use super::load::{describe_version, warnings_of};
 use super::versions::VersionSource;
-use crate::config::RouteConfig;
-use crate::primitives::failure::Failure;
-use crate::schema::{Subject, Subjects};
 
 /// How often to look for due subjects. Together with [`REFRESHES_PER_TICK`], this limits the rate
 /// of refreshes.
@@ -85,7 +85,7 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
 }
 
 /// Fetches the new versions of `subject`. It records them in `subjects`, along with any
-/// [encryption hold](crate::schema#terms).
+/// [encryption hold](pgoutbox_schema#terms).
 async fn refresh_subject(
     source: VersionSource<'_>,
     subjects: &Subjects,

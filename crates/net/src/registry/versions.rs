@@ -1,15 +1,16 @@
 //! Fetches and compiles the versions of a registry subject that a route may use, at startup and at
 //! each refresh.
 
-use tokio::time::Instant;
-
-use super::client::{RegisteredSchema, RegistryClient};
-use crate::config::{AvroConfig, JsonSchemaConfig, RouteConfig, SchemaConfig};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::schema::{
+use pgoutbox_config::{AvroConfig, JsonSchemaConfig, RouteConfig, SchemaConfig};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log;
+use pgoutbox_schema::{
     AvroSchema, Framing, IdType, JsonSchema, MAX_OTHER_VERSIONS, Schema, SchemaVersion, Subject,
     Subjects,
 };
+use tokio::time::Instant;
+
+use super::client::{RegisteredSchema, RegistryClient};
 
 /// How many versions before the latest are compared with a local file.
 const MAX_VERSIONS_COMPARED_WITH_FILE: usize = 20;
@@ -180,7 +181,7 @@ impl<'a> VersionSource<'a> {
         match self.client.fetch_schema(subject, LATEST).await {
             Ok(latest) => Ok(self.encryption_failure(subject, &latest)),
             Err(failure) if matches!(failure.error_code(), Some("401" | "403" | "404")) => {
-                tracing::warn!(subject, %failure, "cannot check the latest version for encryption rules");
+                log::warn!(subject, %failure, "cannot check the latest version for encryption rules");
                 Ok(None)
             }
             Err(failure) => Err(failure),

@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::failure::Failure;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
@@ -17,7 +18,6 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 use tokio::time::Instant;
 
 use super::{crypto_provider, system_roots};
-use crate::primitives::failure::Failure;
 
 /// How long the CAs are cached, and thus how long a handshake still trusts a CA that was removed
 /// from the system.
@@ -123,7 +123,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::net::tls::file_roots;
+    use crate::tls::file_roots;
 
     #[tokio::test(start_paused = true)]
     async fn the_cached_roots_follow_an_added_and_a_removed_ca() {

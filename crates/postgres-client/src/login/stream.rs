@@ -22,8 +22,8 @@ use tokio_openssl::SslStream;
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_util::either::Either;
 
-use crate::postgres::client::settings::{AuthMethod, AuthMethods};
-use crate::postgres::client::tls;
+use crate::settings::{AuthMethod, AuthMethods};
+use crate::tls;
 
 /// The size of an authentication request's header: the tag `R`, a 4-byte length and a 4-byte code
 /// for the method.
@@ -35,7 +35,7 @@ pub(super) type SqlSocket = Either<TcpStream, UnixStream>;
 /// A socket without TLS (`Left`) or with it (`Right`).
 type SqlTransport = Either<SqlSocket, SslStream<BufReader<SqlSocket>>>;
 
-pub(in crate::postgres::client) struct SqlStream {
+pub(crate) struct SqlStream {
     transport: SqlTransport,
     allowed: AuthMethods,
     /// The first bytes that the server has sent, up to [`AUTH_HEADER_BYTES`].

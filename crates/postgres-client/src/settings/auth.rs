@@ -1,7 +1,7 @@
 //! Implements libpq's `require_auth`, which restricts the authentication methods that a server may
 //! request. A login checks the server's request against it before sending any credentials.
 
-use crate::primitives::failure::Failure;
+use pgoutbox_primitives::failure::Failure;
 
 /// The names of the methods in `require_auth`. The relay implements only the first four.
 const NAMES: [&str; 7] = ["none", "password", "md5", "scram-sha-256", "gss", "sspi", "oauth"];

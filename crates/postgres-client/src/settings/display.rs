@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 use std::{fmt, iter};
 
+use pgoutbox_net::http_client::encode_url_component;
 use tokio_postgres::config::ChannelBinding;
 
 use super::{DEFAULT_CONNECT_TIMEOUT, Encryption, Host, Settings, SslMode, TlsVersion};
-use crate::net::http_client::encode_url_component;
-use crate::postgres::client::required_role::RequiredRole;
+use crate::required_role::RequiredRole;
 
 impl Settings {
     /// Returns the host and port of each server, in the order of the connection string.

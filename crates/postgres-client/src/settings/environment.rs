@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::conninfo::Pairs;
-use crate::postgres::client::defaults;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::conninfo::Pairs;
+use pgoutbox_primitives::failure::Failure;
+
+use crate::defaults;
 
 /// Adds the variable's name to `failure` if the rejected value came from one. By convention, such a
 /// failure begins with the key in backticks.
@@ -34,9 +35,10 @@ pub(super) fn name_variable(
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::FailureClass;
+
     use super::super::Settings;
     use super::*;
-    use crate::primitives::failure::FailureClass;
 
     /// Parses a connection string that ends in `parameters`, with only the variable `name` set.
     fn parse_with_variable(parameters: &str, name: &str, value: &str) -> Result<Settings, Failure> {

@@ -4,9 +4,8 @@
 use std::io;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use socket2::{Socket, TcpKeepalive};
-
-use crate::primitives::failure::Failure;
 
 /// The parameters and their defaults, with which a dead peer is noticed after about half a minute
 /// instead of after hours.

@@ -2,9 +2,9 @@
 //! accepted because it changes nothing, or rejected. A setting that would matter is thus never
 //! ignored silently.
 
-use crate::config::conninfo::keys::{HARMLESS, HONORED, is_libpq_key, list_contains};
-use crate::config::most_similar;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::conninfo::keys::{HARMLESS, HONORED, is_libpq_key, list_contains};
+use pgoutbox_config::most_similar;
+use pgoutbox_primitives::failure::Failure;
 
 /// Fails if `key` is unknown, or if the relay cannot honor its `value`. As in libpq, an empty value
 /// counts as unset.

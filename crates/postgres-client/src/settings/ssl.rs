@@ -3,10 +3,9 @@
 
 use std::path::PathBuf;
 
+use pgoutbox_config::Secret;
+use pgoutbox_primitives::failure::Failure;
 use tokio_postgres::config::ChannelBinding;
-
-use crate::config::Secret;
-use crate::primitives::failure::Failure;
 
 /// The value of `sslrootcert` that selects the operating system's CAs.
 const SYSTEM_CAS: &str = "system";
@@ -91,7 +90,7 @@ impl Encryption {
         (self.mode == SslMode::VerifyCa && self.root_cert.is_none()).then_some(warning)
     }
 
-    pub(in crate::postgres::client) fn checks_revocation(&self) -> bool {
+    pub(crate) fn checks_revocation(&self) -> bool {
         self.crl.is_some() || self.crl_directory.is_some()
     }
 

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tracing::warn;
-
-use crate::primitives::failure::Failure;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
 
 /// The warnings that have not been logged yet. All clones of a `Settings` share them. Any two
 /// values compare as equal, so that comparing settings ignores them.
@@ -19,7 +18,7 @@ impl Warnings {
     }
 
     /// Logs each warning once, however many connections use the settings.
-    pub(in crate::postgres::client) fn log(&self) {
+    pub(crate) fn log(&self) {
         for warning in self.take() {
             warn!(fix = warning.known_fix(), "{warning}");
         }

@@ -3,10 +3,10 @@
 
 use openssl::ssl::SslRef;
 use openssl::x509::X509VerifyResult;
+use pgoutbox_primitives::failure::Failure;
 
 use super::failures::untrusted_certificate_failure;
-use crate::postgres::client::settings::{Settings, SslMode};
-use crate::primitives::failure::Failure;
+use crate::settings::{Settings, SslMode};
 
 /// Fails if the server has no trusted chain, although `sslmode` or a CA file asks for one.
 pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {

@@ -12,12 +12,12 @@ use openssl::ssl::{
 };
 use openssl::x509::store::{X509Lookup, X509StoreBuilderRef};
 use openssl::x509::verify::X509VerifyFlags;
+use pgoutbox_net::system_roots::add_system_roots;
+use pgoutbox_primitives::failure::Failure;
 
 use super::failures::{initialization_failure, summarize_errors};
 use super::{ALPN_PROTOCOL, TLS_FAILURE_CODE};
-use crate::net::system_roots::add_system_roots;
-use crate::postgres::client::settings::{ClientIdentity, Encryption, SslMode, TlsVersion};
-use crate::primitives::failure::Failure;
+use crate::settings::{ClientIdentity, Encryption, SslMode, TlsVersion};
 
 /// Builds the context for one connection. It avoids `SslConnector`, which would parse the system's
 /// CA bundle each time, and always trust it.

@@ -9,10 +9,10 @@ use std::{io, iter};
 use openssl::error::{Error, ErrorStack};
 use openssl::ssl::{self, SslRef};
 use openssl::x509::X509VerifyResult;
+use pgoutbox_primitives::failure::Failure;
 
 use super::TLS_FAILURE_CODE;
-use crate::postgres::client::settings::Settings;
-use crate::primitives::failure::Failure;
+use crate::settings::Settings;
 
 // These are OpenSSL's reason codes.
 const UNSUPPORTED_PROTOCOL: i32 = 258;

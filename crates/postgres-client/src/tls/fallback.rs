@@ -1,10 +1,10 @@
 //! Decides whether a failed connection under `sslmode=prefer` or `allow` gets a second attempt, to
 //! the same server but with the other choice of encryption.
 
-use tracing::{debug, warn};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{debug, warn};
 
-use crate::postgres::client::settings::{AuthMethod, Host, Settings, SslMode};
-use crate::primitives::failure::{Failure, FailureClass};
+use crate::settings::{AuthMethod, Host, Settings, SslMode};
 
 /// The SQLSTATEs with which pg_hba.conf (28000) and PgBouncer (08P01) reject a client. A wrong
 /// password (28P01) is not tried twice.

@@ -5,22 +5,22 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{Connector, Settings, SqlSession};
+use pgoutbox_postgres_store::latest_session::LatestSession;
+use pgoutbox_postgres_store::receipts::current_receipt_horizon;
+use pgoutbox_postgres_store::receipts::schema::ReceiptAccess;
+use pgoutbox_postgres_store::{StoredState, amend_state};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
+use pgoutbox_primitives::sabotage;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::debug;
 
 use super::Audit;
 use super::automatic_resend::AutomaticResend;
 use super::run::{AuditRuns, RUN_INTERVAL};
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Connector, Settings, SqlSession};
-use crate::postgres::store::latest_session::LatestSession;
-use crate::postgres::store::receipts::current_receipt_horizon;
-use crate::postgres::store::receipts::schema::ReceiptAccess;
-use crate::postgres::store::{StoredState, amend_state};
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
 
 const FIRST_RUN_DELAY: Duration = Duration::from_secs(60);
 

@@ -4,16 +4,17 @@
 
 use std::time::Duration;
 
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::client::functions::wal_end;
-use crate::postgres::jobs::resend::{self, ResendFilter, ResendJob, ResendTable, SelectedRow};
-use crate::postgres::store::latest_session::LatestSession;
-use crate::postgres::store::resend_job::ResendLayout;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::Router;
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_client::functions::wal_end;
+use pgoutbox_postgres_store::latest_session::LatestSession;
+use pgoutbox_postgres_store::resend_job::ResendLayout;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::Router;
+
+use crate::resend::{self, ResendFilter, ResendJob, ResendTable, SelectedRow};
 
 /// How long an ended job is not replaced, so that the command that follows it can read its result.
 const RESULT_LIFETIME: Duration = Duration::from_secs(60);

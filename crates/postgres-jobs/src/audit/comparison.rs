@@ -7,19 +7,20 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use pgoutbox_outbox::time_micros;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_store::receipts::{AuditStore, MAX_UNACCOUNTED, UnaccountedRow};
+use pgoutbox_postgres_table::scan::{BlockScan, ScanLimits, TableFile};
+use pgoutbox_postgres_table::sql::{Condition, Expression};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptKey;
 use tokio_postgres::SimpleQueryRow;
 
 use super::Expectation;
 use super::search::{ReceiptSearch, WantedKeys};
-use crate::outbox::time_micros;
-use crate::postgres::client::SqlSession;
-use crate::postgres::store::StoredState;
-use crate::postgres::store::receipts::{AuditStore, MAX_UNACCOUNTED, UnaccountedRow};
-use crate::postgres::table::scan::{BlockScan, ScanLimits, TableFile};
-use crate::postgres::table::sql::{Condition, Expression};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptKey;
 
 const SCAN_LIMITS: ScanLimits = ScanLimits {
     lock_timeout: Duration::from_millis(200),
@@ -111,6 +112,7 @@ impl Comparison {
     ///
     /// The step fails if the table was rewritten during the scan. After any other failure, it can
     /// be retried.
+    #[boxed]
     pub async fn step(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         if !self.scan.is_done() && self.batch.len() < LOOKUP_BATCH_ROWS {
             self.read_blocks(session).await?;

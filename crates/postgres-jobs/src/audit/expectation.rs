@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use crate::postgres::state::{ReceiptHorizon, State};
-use crate::postgres::store::StoredState;
-use crate::postgres::store::receipts::KnownTables;
-use crate::postgres::table::Table;
-use crate::postgres::table::sql::Condition;
-use crate::primitives::timestamp::Timestamp;
+use pgoutbox_postgres_state::{ReceiptHorizon, State};
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_store::receipts::KnownTables;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::timestamp::Timestamp;
 
 /// The rows of one table for which one relay, with all its shards, must have a receipt.
 #[derive(Clone, Debug)]

@@ -11,18 +11,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::amend_state;
+use pgoutbox_postgres_store::latest_session::LatestSession;
+use pgoutbox_postgres_store::receipts::{self, AuditProgress, ReceiptSource, UnaccountedRow};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::Audit;
 use super::scope::AuditScope;
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::State;
-use crate::postgres::store::amend_state;
-use crate::postgres::store::latest_session::LatestSession;
-use crate::postgres::store::receipts::{self, AuditProgress, ReceiptSource, UnaccountedRow};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 
 /// Receipts outlive a table's retention period by this much. Retention needs a row's receipt when
 /// it deletes the row, and a daily partition is dropped up to 24 hours after its oldest row is due.

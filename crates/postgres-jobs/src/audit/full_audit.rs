@@ -3,16 +3,18 @@
 //! The background audit also uses [`Audit`], for its connection and to keep the list of unaccounted
 //! rows up to date.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{RenewedSession, is_persistent};
+use pgoutbox_postgres_store::receipts::{AuditProgress, AuditStore, UnaccountedRow};
+use pgoutbox_postgres_table::scan::TableFile;
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 use super::scope::{AuditScope, omission_reason, postponement_reason};
 use super::search::{ReceiptSearch, WantedKeys};
 use super::{Comparison, Expectation};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{RenewedSession, is_persistent};
-use crate::postgres::jobs::resend::SelectedRow;
-use crate::postgres::store::receipts::{AuditProgress, AuditStore, UnaccountedRow};
-use crate::postgres::table::scan::TableFile;
-use crate::postgres::table::sql::Condition;
-use crate::primitives::failure::Failure;
+use crate::resend::SelectedRow;
 
 /// The connection and configuration with which a relay is audited.
 pub struct Audit {
@@ -27,13 +29,15 @@ impl Audit {
 
     /// Gives access to the stored results of the relay's audit: the list of unaccounted rows, and
     /// the progress.
-    pub async fn findings(&mut self) -> Result<AuditStore<'_>, Failure> {
+    #[boxed]
+    pub async fn findings<'a>(&'a mut self) -> Result<AuditStore<'a>, Failure> {
         let relay = self.source.sharding.set_name.as_deref().unwrap_or_default();
         Ok(AuditStore { session: self.session.get().await?, relay })
     }
 
     /// Scans every table, and adds its unaccounted rows to the list. Returns the number of compared
     /// rows, and a message for each table that was omitted in whole or in part.
+    #[boxed]
     pub async fn run(&mut self) -> Result<(u64, Vec<String>), Failure> {
         let listed = self.recheck_unaccounted().await?;
         let scope = self.scope().await?;
@@ -80,6 +84,7 @@ impl Audit {
     }
 
     /// Removes the listed rows that are accounted for by now, and returns the remaining ones.
+    #[boxed]
     pub async fn recheck_unaccounted(&mut self) -> Result<Vec<UnaccountedRow>, Failure> {
         let mut listed = self.findings().await?.list_unaccounted().await?;
         if listed.is_empty() {
@@ -106,6 +111,7 @@ impl Audit {
     }
 
     /// Selects listed rows for a resend, under the current names of their tables.
+    #[boxed]
     pub async fn select_for_resend(
         &mut self,
         rows: &[UnaccountedRow],

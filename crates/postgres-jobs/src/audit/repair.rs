@@ -11,23 +11,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_store::latest_session::LatestSession;
+use pgoutbox_postgres_store::receipts::{
+    AuditStore, CopiedRows, MAX_UNACCOUNTED, ReceiptSource, UnaccountedRow,
+};
+use pgoutbox_primitives::advice::RESEND;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
 use super::Expectation;
 use super::automatic_resend::AutomaticResend;
 use super::scope::AuditScope;
 use super::search::{count_deliveries, ids_with_receipts, receipt_sources};
 use super::table_audit::AuditCursor;
-use crate::postgres::client::SqlSession;
-use crate::postgres::jobs::resend::SelectedRow;
-use crate::postgres::store::latest_session::LatestSession;
-use crate::postgres::store::receipts::{
-    AuditStore, CopiedRows, MAX_UNACCOUNTED, ReceiptSource, UnaccountedRow,
-};
-use crate::primitives::advice::RESEND;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use crate::resend::SelectedRow;
 
 /// How many rows one audit selects for its resend. The later events of their keys do not count.
 const MAX_RESENT_ROWS: usize = 1000;
@@ -272,8 +272,9 @@ fn is_in_table(row: &UnaccountedRow, expected: &Expectation) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_relay::receipt::ReceiptKey;
+
     use super::*;
-    use crate::relay::receipt::ReceiptKey;
 
     fn listed_row(id: u64) -> UnaccountedRow {
         let mut key = ReceiptKey::default();

@@ -11,8 +11,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{CANCELED, LOCK_NOT_AVAILABLE, is_persistent};
+use pgoutbox_postgres_store::latest_session::LatestSession;
+use pgoutbox_postgres_store::receipts::{
+    AuditProgress, MAX_UNACCOUNTED, UnaccountedRow, current_receipt_horizon,
+};
+use pgoutbox_postgres_table::scan::REWRITTEN;
+use pgoutbox_postgres_table::{ServerRun, Table};
+use pgoutbox_primitives::advice::AUDIT;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, warn};
 
 use super::Audit;
 use super::automatic_resend::AutomaticResend;
@@ -20,17 +31,6 @@ use super::expiry::Expiry;
 use super::repair::{RepairRecord, RepairSearch};
 use super::scope::AuditScope;
 use super::table_audit::{AuditCursor, TableAudit};
-use crate::postgres::client::{CANCELED, LOCK_NOT_AVAILABLE, is_persistent};
-use crate::postgres::store::latest_session::LatestSession;
-use crate::postgres::store::receipts::{
-    AuditProgress, MAX_UNACCOUNTED, UnaccountedRow, current_receipt_horizon,
-};
-use crate::postgres::table::scan::REWRITTEN;
-use crate::postgres::table::{ServerRun, Table};
-use crate::primitives::advice::AUDIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
 
 /// The pause after a run.
 pub(super) const RUN_INTERVAL: Duration = Duration::from_secs(300);

@@ -5,15 +5,16 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_store::receipts::{AuditProgress, AuditStore, KnownTables};
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+
 use super::Expectation;
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::State;
-use crate::postgres::store::StoredState;
-use crate::postgres::store::receipts::{AuditProgress, AuditStore, KnownTables};
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 
 /// The stored states of a relay's shards, and its tables.
 pub(super) struct AuditScope {

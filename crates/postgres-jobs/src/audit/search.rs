@@ -6,17 +6,19 @@
 use std::collections::BTreeSet;
 
 use foldhash::HashMap;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::MAX_CLOCK_SKEW_MICROS;
+use pgoutbox_postgres_store::parked::stored_identities;
+use pgoutbox_postgres_store::receipts::{
+    ReceiptFilter, ReceiptSource, SourceIndex, UnaccountedRow,
+};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptKey;
 use smallvec::SmallVec;
 
 use super::Expectation;
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::MAX_CLOCK_SKEW_MICROS;
-use crate::postgres::store::parked::stored_identities;
-use crate::postgres::store::receipts::{ReceiptFilter, ReceiptSource, SourceIndex, UnaccountedRow};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptKey;
 
 /// Stands in for the table OID of a parked event, which stores only the table's name.
 const UNKNOWN_OID: u32 = 0;

@@ -6,19 +6,19 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::ReceiptHorizon;
+use pgoutbox_postgres_store::receipts::UnaccountedRow;
+use pgoutbox_postgres_table::Progress;
+use pgoutbox_postgres_table::scan::{FileVersion, TableFile};
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::repair::RepairRecord;
 use super::scope::AuditScope;
 use super::{Comparison, Expectation};
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::ReceiptHorizon;
-use crate::postgres::store::receipts::UnaccountedRow;
-use crate::postgres::table::Progress;
-use crate::postgres::table::scan::{FileVersion, TableFile};
-use crate::postgres::table::sql::Condition;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 
 /// What the completed audits of a table have covered. It is stored, and losing it costs one full
 /// scan.

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_store::{CommittedRows, StoredState};
+use pgoutbox_postgres_table::{Progress, Table};
+use pgoutbox_primitives::advice::STATUS;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::{Instant, sleep};
-
-use crate::postgres::client::SqlSession;
-use crate::postgres::store::{CommittedRows, StoredState};
-use crate::postgres::table::{Progress, Table};
-use crate::primitives::advice::STATUS;
-use crate::primitives::failure::Failure;
 
 /// The delay between two checks. The duration of the last check is added, to limit the load on the
 /// server.

@@ -1,12 +1,12 @@
 //! Translates the operator's filter for a resend into an SQL condition on one outbox table.
 
+use pgoutbox_outbox::{Role, RoleSource, Shape};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::timestamp::Timestamp;
 use postgres_protocol::escape::escape_identifier;
 
 use super::{ResendFilter, SelectedRow};
-use crate::outbox::{Role, RoleSource, Shape};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::Table;
-use crate::primitives::timestamp::Timestamp;
 
 /// Returns an SQL expression for a role's value as an operator would type it. The cast to `text`
 /// yields `true` instead of `t`, and removes the padding of a `char(n)`.

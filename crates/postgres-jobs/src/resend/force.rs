@@ -6,19 +6,21 @@
 
 use std::collections::BTreeMap;
 
-use super::ResendJob;
-use super::rows::ResendTable;
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::store::StateTransaction;
-use crate::postgres::store::extra_row::incomplete;
-use crate::postgres::store::extra_row::incomplete::{
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_store::StateTransaction;
+use pgoutbox_postgres_store::extra_row::incomplete;
+use pgoutbox_postgres_store::extra_row::incomplete::{
     IncompleteCause, IncompleteEdit, IncompleteEntry, MAX_ENTRIES, MissingEvents,
 };
-use crate::postgres::store::resend_job::{self, TableLayout};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::Router;
+use pgoutbox_postgres_store::resend_job::{self, TableLayout};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::Router;
+
+use super::ResendJob;
+use super::rows::ResendTable;
 
 /// How many times to list the keys of the open range. They are read without a lock, so the relay
 /// may meanwhile *reserve* further keys, which extends that range. If that happens every time, the
@@ -26,6 +28,7 @@ use crate::routing::Router;
 const MAX_LISTING_ATTEMPTS: usize = 3;
 
 /// Ends the canceled job of the relay that has this `slot`, unless the job has already ended.
+#[boxed]
 pub async fn force_cancel(
     session: &SqlSession,
     config: &Config<PostgresConfig>,

@@ -49,8 +49,13 @@ mod row_list;
 mod batch;
 mod run;
 
+use pgoutbox_postgres_store::extra_row::incomplete::IncompleteEntry;
+use pgoutbox_postgres_store::resend_job::{JobState, ResendJob};
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_relay::resend::{ResendPage, ResendTicket, ResendUpdate, WatchedKeys};
 use tokio::time::Instant;
-use tracing::warn;
 
 use self::batch::RETRY_BACKOFF;
 pub use self::interface::{ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable};
@@ -59,11 +64,6 @@ pub use self::pacing::MAX_PAGE_BYTES;
 use self::range::{JobOrigin, JobRange};
 pub use self::row_list::{ListLimits, RowList};
 use self::run::JobRun;
-use crate::postgres::store::extra_row::incomplete::IncompleteEntry;
-use crate::postgres::store::resend_job::{JobState, ResendJob};
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::relay::resend::{ResendPage, ResendTicket, ResendUpdate, WatchedKeys};
 
 /// Runs the resend jobs of one slot, one at a time.
 #[derive(Debug)]

@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_postgres_replication::quote::text_array;
+use pgoutbox_postgres_store::parked::RowStates;
+use pgoutbox_postgres_table::page::{PageLimits, PageQuery, select_rows_sql};
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::machine::{MAX_PAGE_BYTES, ReadRow, ResendRow};
 use super::rows::ResendTable;
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::postgres::replication::quote::text_array;
-use crate::postgres::store::parked::RowStates;
-use crate::postgres::table::page::{PageLimits, PageQuery, select_rows_sql};
-use crate::primitives::failure::Failure;
 
 impl ResendTable {
     /// Reads as many of the `wanted` rows as fit into a page, but at least one. The result is in

@@ -1,10 +1,9 @@
 //! Hashes a table's routes, so that a resend can detect that they have changed between two
 //! sessions.
 
+use pgoutbox_config::{Config, MatchConfig, PostgresConfig, SinkConfig, TargetConfig};
+use pgoutbox_postgres_replication::quote::TableName;
 use ring::digest::{Context, SHA256};
-
-use crate::config::{Config, MatchConfig, PostgresConfig, SinkConfig, TargetConfig};
-use crate::postgres::replication::quote::TableName;
 
 /// Returns, for each route of the table, a hash of the settings that decide the destination and the
 /// message key. The job stores only these hashes, because templates can contain secrets.

@@ -11,21 +11,23 @@ mod listing;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_outbox::{Role, RoleSource};
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_postgres_store::resend_job::TableLayout;
+use pgoutbox_postgres_table::{Catalog, Table, key_part_sql};
+use pgoutbox_primitives::advice::RESEND;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::{KeyColumns, Router};
+
 pub use self::count::ResendTotals;
 use super::filter::{filter_condition, includes_table};
 use super::machine::SelectedTable;
 use super::routes::route_hashes;
 use super::{ResendFilter, ResendJob};
-use crate::config::{Config, PostgresConfig};
-use crate::outbox::{Role, RoleSource};
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::postgres::state::State;
-use crate::postgres::store::RelayView;
-use crate::postgres::store::resend_job::TableLayout;
-use crate::postgres::table::{Catalog, Table, key_part_sql};
-use crate::primitives::advice::RESEND;
-use crate::primitives::failure::Failure;
-use crate::routing::{KeyColumns, Router};
 
 /// The timeout is long enough to scan a large table. No lock or snapshot is held for longer than
 /// one statement.
@@ -64,6 +66,7 @@ impl ResendTable {
     /// Describes all outbox tables, sorted by name. `only` is the option `--only`. A table whose
     /// events wait for a missing column is an error if `filter` includes it, and is otherwise
     /// omitted.
+    #[boxed]
     pub async fn all(
         session: &SqlSession,
         config: &Config<PostgresConfig>,

@@ -3,12 +3,11 @@
 
 use std::collections::HashSet;
 
+use pgoutbox_postgres_store::extra_row::incomplete::{IncompleteCause, IncompleteEntry};
+use pgoutbox_postgres_store::resend_job::ResendJob;
+use pgoutbox_primitives::advice::{Advice, RESEND};
+use pgoutbox_primitives::unit::counted;
 use serde::{Deserialize, Serialize};
-
-use crate::postgres::store::extra_row::incomplete::{IncompleteCause, IncompleteEntry};
-use crate::postgres::store::resend_job::ResendJob;
-use crate::primitives::advice::{Advice, RESEND};
-use crate::primitives::unit::counted;
 
 /// How many incomplete keys a message describes as examples.
 const MAX_EXAMPLES: usize = 3;

@@ -7,13 +7,12 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_table::Progress;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage;
 use tokio::time::{Instant, sleep};
-
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::Progress;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
 
 /// The backoff between two snapshots. With a healthy standby, the first delay is usually enough.
 const BACKOFF: BackoffPolicy =

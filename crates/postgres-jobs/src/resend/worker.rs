@@ -8,6 +8,19 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{Connector, RenewedSession, SqlSession};
+use pgoutbox_postgres_store::extra_row::incomplete;
+use pgoutbox_postgres_store::parked::{EPOCH_LOST, EpochClaim};
+use pgoutbox_postgres_store::resend_job::{self, JobState, ResendJob};
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::resend::{
+    MAX_RESEND_UPDATES, ResendOrder, ResendUpdate, ResendUpdateSender, Resender, WatchRequest,
+};
+use pgoutbox_relay::status::journal::{Journal, Tone};
+use pgoutbox_routing::Router;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -15,19 +28,6 @@ use super::ResendTable;
 use super::delivered::until_delivered;
 use super::machine::{ResendLimits, ResendMachine, ResendStep};
 use super::visible::{possibly_waiting_writers, until_visible};
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Connector, RenewedSession, SqlSession};
-use crate::postgres::store::extra_row::incomplete;
-use crate::postgres::store::parked::{EPOCH_LOST, EpochClaim};
-use crate::postgres::store::resend_job::{self, JobState, ResendJob};
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::relay::resend::{
-    MAX_RESEND_UPDATES, ResendOrder, ResendUpdate, ResendUpdateSender, Resender, WatchRequest,
-};
-use crate::relay::status::journal::{Journal, Tone};
-use crate::routing::Router;
 
 /// Lets the slot monitor tell an idle worker that a job is stored. That lets a job start even if
 /// its requester cannot reach the active relay. Clones share the signal.

@@ -6,14 +6,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{CANCELED, Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::advice::CLEAN;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::table::may_drop_partitions;
-use crate::postgres::client::{CANCELED, Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::sql::Condition;
-use crate::primitives::advice::CLEAN;
-use crate::primitives::failure::Failure;
 
 /// Partitions are created for this many days after today.
 pub const PARTITION_DAYS_AHEAD: i32 = 7;
@@ -114,6 +115,7 @@ pub struct MissingPartitions {
 impl MissingPartitions {
     /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by
     /// day.
+    #[boxed]
     pub async fn find(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
         // `None` means that the table has no partition functions.
         if may_drop_partitions(session, table).await?.is_none() {

@@ -6,20 +6,20 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{literal, text_array};
+use pgoutbox_postgres_store::receipts::schema::{ReceiptAccess, require_unused};
+use pgoutbox_postgres_store::receipts::{self, AuditStore, MAX_UNACCOUNTED};
+use pgoutbox_postgres_table::Progress;
+use pgoutbox_postgres_table::scan::TableFile;
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 use postgres_protocol::escape::escape_identifier;
 
 use super::readers::TableReader;
 use super::table::CleanedTable;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::jobs::audit::{Comparison, Expectation};
-use crate::postgres::replication::quote::{literal, text_array};
-use crate::postgres::store::receipts::schema::{ReceiptAccess, require_unused};
-use crate::postgres::store::receipts::{self, AuditStore, MAX_UNACCOUNTED};
-use crate::postgres::table::Progress;
-use crate::postgres::table::scan::TableFile;
-use crate::postgres::table::sql::Condition;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use crate::audit::{Comparison, Expectation};
 
 /// The comparison of one table with the receipts of all relays that read it.
 #[derive(Debug, Default)]

@@ -3,23 +3,24 @@
 //!
 //! A row with an [other status](OtherStatus) may have been passed over without being sent. It must
 //! be kept even if it is later *reset* to the configured `unsent` value, because the slot delivers
-//! only inserts. A relay's [*leftovers*](crate::postgres::table::Leftovers) are its stored record
+//! only inserts. A relay's [*leftovers*](pgoutbox_postgres_table::Leftovers) are its stored record
 //! of such rows.
 
 use std::sync::Arc;
 
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::jobs::audit::Expectation;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::{Source, State};
-use crate::postgres::store::receipts::KnownTables;
-use crate::postgres::store::{StoredState, no_relay_failure, shards};
-use crate::postgres::table::{Catalog, OtherStatus, PgSnapshot, StatusColumn, Table};
-use crate::primitives::advice::{DROP, INIT, RECOVER, STATUS};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::report::cleaning::{KeepReason, UndeletedRows};
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::{Source, State};
+use pgoutbox_postgres_store::receipts::KnownTables;
+use pgoutbox_postgres_store::{StoredState, no_relay_failure, shards};
+use pgoutbox_postgres_table::{Catalog, OtherStatus, PgSnapshot, StatusColumn, Table};
+use pgoutbox_primitives::advice::{DROP, INIT, RECOVER, STATUS};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_report::cleaning::{KeepReason, UndeletedRows};
+
+use crate::audit::Expectation;
 
 /// Selects the tables with the OIDs `$1` and all their ancestors, except the cleaned table `$2`. A
 /// relay may read the cleaned table's rows through a parent or a partition.

@@ -9,21 +9,21 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{HasSqlState as _, SqlSession, SqlState};
+use pgoutbox_postgres_replication::quote::{dollar_quote, literal};
+use pgoutbox_postgres_replication::rows::RESTORE_SEARCH_PATH_SQL;
+use pgoutbox_postgres_store::extra_row::cleaned::count_cleaned_rows_sql;
+use pgoutbox_postgres_store::parked::referenced_ids_sql;
+use pgoutbox_postgres_store::resend_job::is_resending_sql;
+use pgoutbox_postgres_table::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::proof::KeptRows;
 use super::readers::TableReader;
 use super::table::CleanedTable;
-use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::replication::quote::{dollar_quote, literal};
-use crate::postgres::replication::rows::RESTORE_SEARCH_PATH_SQL;
-use crate::postgres::store::extra_row::cleaned::count_cleaned_rows_sql;
-use crate::postgres::store::parked::referenced_ids_sql;
-use crate::postgres::store::resend_job::is_resending_sql;
-use crate::postgres::table::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
-use crate::postgres::table::sql::Condition;
-use crate::primitives::failure::Failure;
 
 const DELETING: &str = "deleting expired rows";
 

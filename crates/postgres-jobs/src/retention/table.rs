@@ -4,15 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{PostgresConfig, RetentionConfig, TableConfig};
+use pgoutbox_postgres_client::{HasSqlState as _, Settings, SqlSession, SqlState};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::{Catalog, MAX_UTC_OFFSET, Table};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
 use super::unfinished::{UnfinishedWork, subscriber_warning};
-use crate::config::{PostgresConfig, RetentionConfig, TableConfig};
-use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, MAX_UTC_OFFSET, Table};
-use crate::primitives::failure::Failure;
 
 /// The column that says when a row was written, unless the configuration names another.
 const CREATED_AT: &str = "created_at";
@@ -95,6 +96,7 @@ impl CleanedTable {
     /// # Errors
     ///
     /// Fails if the table lacks the timestamp column that gives a row's age.
+    #[boxed]
     pub async fn describe(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -108,6 +110,7 @@ impl CleanedTable {
     }
 
     /// Like [`Self::describe`], for a table that the caller has already read from the catalog.
+    #[boxed]
     pub async fn of(
         session: &SqlSession,
         table: Arc<Table>,

@@ -6,11 +6,10 @@
 
 use std::fmt;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
-
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
 
 /// Finds the backend or prepared transaction with the transaction ID `$1`. None of these columns
 /// needs `pg_monitor`.

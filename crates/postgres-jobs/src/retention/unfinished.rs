@@ -5,14 +5,13 @@
 //! framework has yet to act on it. The rows of the framework Watermill do not show whether its
 //! subscribers have read them, so it gets only a warning.
 
+use pgoutbox_outbox::Column;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::cleaning::{KeepReason, UndeletedRows};
 use postgres_protocol::escape::escape_identifier;
-
-use crate::outbox::Column;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::sql::Condition;
-use crate::primitives::failure::Failure;
-use crate::report::cleaning::{KeepReason, UndeletedRows};
 
 /// How to recognize a framework's table, and its unfinished rows. Column names are in lower case
 /// and without underscores, which is how they are compared, because an ORM's naming convention

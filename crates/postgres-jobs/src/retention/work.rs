@@ -9,7 +9,23 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tracing::{debug, info};
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::{
+    HasSqlState as _, LOCK_NOT_AVAILABLE, Limits, SqlSession, SqlState,
+};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_store::parked::{ExpiredSkips, referenced_ids_sql};
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::resend_job::is_resending_sql;
+use pgoutbox_postgres_table::ServerRun;
+use pgoutbox_postgres_table::scan::TableFile;
+use pgoutbox_postgres_table::sql::Condition;
+use pgoutbox_primitives::advice::{AUDIT, PARKED_LIST, RESEND};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, info};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_report::cleaning::{CleaningReport, KeepReason, UndeletedRows};
 
 use super::partitions::CleanablePartition;
 use super::proof::ReceiptProof;
@@ -17,19 +33,6 @@ use super::readers::TableReader;
 use super::sweep::{DeletionScan, ExpiredRowCounts};
 use super::table::{CleanedTable, CleaningMethod};
 use super::transaction::OldestTransaction;
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::{HasSqlState as _, LOCK_NOT_AVAILABLE, Limits, SqlSession, SqlState};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::store::parked::{ExpiredSkips, referenced_ids_sql};
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::resend_job::is_resending_sql;
-use crate::postgres::table::ServerRun;
-use crate::postgres::table::scan::TableFile;
-use crate::postgres::table::sql::Condition;
-use crate::primitives::advice::{AUDIT, PARKED_LIST, RESEND};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::report::cleaning::{CleaningReport, KeepReason, UndeletedRows};
 
 /// A pass in progress.
 #[derive(Debug)]
@@ -93,6 +96,7 @@ impl PlannedPart {
 
 impl Cleaning {
     /// Plans the pass. A dry run only counts the rows and partitions that it would remove.
+    #[boxed]
     pub async fn begin(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -172,6 +176,7 @@ impl Cleaning {
     }
 
     /// Compares or sweeps one range of blocks, finishes a part, or completes the report.
+    #[boxed]
     pub async fn step(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
         let is_comparing = self.proof.step(session, self.is_dry_run).await?;
         if is_comparing {

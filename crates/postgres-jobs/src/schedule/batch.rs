@@ -10,15 +10,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::cursor::ScanStart;
 use super::table::{INDEX_SCAN_LIMITS, ScheduleTable, do_block};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
 
 /// The statement timeout of a scan for due rows. It equals the one in [`INDEX_SCAN_LIMITS`].
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -97,7 +97,7 @@ impl ScanCursor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::jobs::schedule::pace::MOVE_INTERVAL;
+    use crate::schedule::pace::MOVE_INTERVAL;
 
     /// The number of moves in a minute, at one per `MOVE_INTERVAL`.
     const MOVES_PER_MINUTE: u32 = 240;

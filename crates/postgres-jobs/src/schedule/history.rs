@@ -11,15 +11,16 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
 use super::observation::Observation;
 use super::table::ScheduleTable;
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
 
 /// Selects an [`Observation`], if the table exists.
 const OBSERVE: &str = include_str!("observe.sql");
@@ -135,6 +136,7 @@ pub(super) struct HistoryChange {
 
 impl ScheduleTable {
     /// Compares the table's columns with their history, and stores any change.
+    #[boxed]
     pub async fn record_columns(
         &mut self,
         session: &SqlSession,

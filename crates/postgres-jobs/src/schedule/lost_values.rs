@@ -6,11 +6,12 @@
 //! rows, because the lost value may be the key. A row is affected if it was scheduled before the
 //! module `history` noticed the loss, however late it is due.
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::primitives::failure::Failure;
 
 /// Lists the columns that have lost a value in the first due rows, or in a deferred row. The
 /// `LIMIT` is larger than one move's batch, so it includes the row that has stopped the move.
@@ -72,6 +73,7 @@ impl ScheduleTable {
 
     /// Returns the cause and the fix if rows will stop the schedule once they are due.
     /// [`Self::status`] must have run before, because it reads the columns of both tables.
+    #[boxed]
     pub async fn future_lost_values(
         &self,
         session: &SqlSession,

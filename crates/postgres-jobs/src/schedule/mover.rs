@@ -7,24 +7,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{
+    Connector, LOCK_NOT_AVAILABLE, RenewedSession, Settings, SqlSession,
+};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, info, warn};
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_relay::status::state::RelayStatus;
 use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::{debug, info, warn};
 
 use super::batch::{MoveBatch, MoveOutcome, MovedBatch, SCAN_TIMEOUT};
 use super::cursor::ScanCursor;
 use super::pace::{MOVE_INTERVAL, MovePace, RelayLoad};
 use super::status::subscription_message;
 use super::table::ScheduleTable;
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{
-    Connector, LOCK_NOT_AVAILABLE, RenewedSession, Settings, SqlSession,
-};
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::metrics::Metrics;
-use crate::relay::status::state::RelayStatus;
 
 const MAX_BATCH_ROWS: u64 = 2500;
 /// A move's scan must pass over blocked rows to fill its batch. It visits at most this many times

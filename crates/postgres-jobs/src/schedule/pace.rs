@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::relay::status::state::RelayStatus;
+use pgoutbox_relay::status::state::RelayStatus;
 
 /// The time between two batches. The relay reports its backlog at the same rate.
 pub(super) const MOVE_INTERVAL: Duration = Duration::from_millis(250);
@@ -80,8 +80,9 @@ impl MovePace {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_relay::status::state::{BudgetState, BudgetStatus};
+
     use super::*;
-    use crate::relay::status::state::{BudgetState, BudgetStatus};
 
     /// Simulates 100 intervals, in each of which the sink delivers `capacity` events and the
     /// application inserts `live` ones directly. Returns the size of the last batch, and the final

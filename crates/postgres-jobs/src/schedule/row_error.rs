@@ -3,11 +3,11 @@
 //! That column says why a due row could not be moved to the outbox, as `SQLSTATE: message`. The
 //! server's message can quote the payload, so it is never shown.
 
+use pgoutbox_postgres_client::{Limits, SqlSession, condition_name};
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::table::ScheduleTable;
-use crate::postgres::client::{Limits, SqlSession, condition_name};
-use crate::primitives::failure::Failure;
 
 /// A constraint, an index or a column of the outbox.
 #[derive(Deserialize)]

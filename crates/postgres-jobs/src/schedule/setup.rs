@@ -5,14 +5,15 @@
 //! role as identifiers. `$outbox_name$`, `$schedule_name$` and `$role$` are the same as string
 //! literals.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_store::receipts::schema::subscribed_publication_sql;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::table::{INDEX_SCAN_LIMITS, ScheduleTable, do_block};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::store::receipts::schema::subscribed_publication_sql;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// A row of [`STALE_SEQUENCE`].
 #[derive(Deserialize)]
@@ -74,6 +75,7 @@ impl ScheduleTable {
     }
 
     /// Returns the problem to report if the outbox's owner cannot alter the schedule table.
+    #[boxed]
     pub async fn wrong_owner(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
         let rows: Vec<OwnerMismatch> =
             session.fetch(&self.error_context(), Limits::INHERITED, &self.sql(WRONG_OWNER)).await?;
@@ -91,6 +93,7 @@ impl ScheduleTable {
 
     /// Returns the statement that advances the sequence of `schedule_id` past the pending rows, if
     /// that is needed.
+    #[boxed]
     pub async fn sequence_repair(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let sql = self.sql(STALE_SEQUENCE);
         let mut repairs: Vec<SequenceRepair> =

@@ -3,17 +3,18 @@
 //! A row with an `error` is either deferred or *failed*. The mover retries a deferred row, whereas
 //! a failed one needs an operator. Errors are redacted, because they can quote a payload.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::Role;
+use pgoutbox_postgres_client::{HasSqlState as _, Limits, QuerySetting, SqlSession, SqlState};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{counted, show_seconds};
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
-use crate::config::PostgresConfig;
-use crate::outbox::Role;
-use crate::postgres::client::{HasSqlState as _, Limits, QuerySetting, SqlSession, SqlState};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_seconds};
 
 /// A scheduled event whose error may still quote the application's data.
 #[derive(Deserialize)]
@@ -104,6 +105,7 @@ pub struct ScheduledRow {
 impl ScheduleStatus {
     /// Reads the status of every schedule table. A table that cannot be read keeps its `previous`
     /// counts.
+    #[boxed]
     pub async fn read_all(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -184,6 +186,7 @@ pub(super) fn subscription_message(table: &str, subscription: &str) -> String {
 impl ScheduleTable {
     /// Reads the table's status. This also updates the description of its outbox and, if the table
     /// has no obstacle, its column history in memory.
+    #[boxed]
     pub async fn status(
         &mut self,
         session: &SqlSession,
@@ -244,6 +247,7 @@ impl ScheduleTable {
 
     /// Returns the first `max_rows` rows that have `value` in the column for `role`, which is the
     /// event ID or the aggregate ID.
+    #[boxed]
     pub async fn find(
         &self,
         session: &SqlSession,

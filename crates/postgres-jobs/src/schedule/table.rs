@@ -8,18 +8,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
+use pgoutbox_outbox::{Role, RoleSource};
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_postgres_replication::quote::{
+    TableName, dollar_quote, fill_template, literal, qualified, text_array,
+};
+use pgoutbox_postgres_table::{Catalog, EventColumn, Table};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::history::ScheduleHistory;
-use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
-use crate::outbox::{Role, RoleSource};
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::postgres::replication::quote::{
-    TableName, dollar_quote, fill_template, literal, qualified, text_array,
-};
-use crate::postgres::table::{Catalog, EventColumn, Table};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// A schedule table's SQL comment consists of this prefix and the name of its outbox. Unlike an
 /// OID, that name survives a dump and a conversion to partitions.
@@ -121,6 +122,7 @@ impl ScheduleTable {
     /// Reads the outbox's columns and their history, so that the statements follow renames. An
     /// earlier description is kept while the columns are unchanged, unless the outbox is under a
     /// column hold.
+    #[boxed]
     pub async fn describe_outbox(
         &mut self,
         session: &SqlSession,
@@ -327,6 +329,7 @@ impl ScheduleTable {
 }
 
 /// Every schedule table in the database, whichever relay it belongs to.
+#[boxed]
 pub async fn existing_tables(session: &SqlSession) -> Result<Vec<TableName>, Failure> {
     let sql = "SELECT 'pgoutbox' AS schema, relname AS table FROM pg_class
                WHERE relnamespace = to_regnamespace('pgoutbox') AND relkind = 'r' AND relname ~ '^scheduled_' ORDER BY 2";
@@ -334,6 +337,7 @@ pub async fn existing_tables(session: &SqlSession) -> Result<Vec<TableName>, Fai
 }
 
 /// The schedule tables whose outbox was renamed or dropped.
+#[boxed]
 pub async fn orphaned_tables(session: &SqlSession) -> Result<Vec<TableName>, Failure> {
     let prefix = literal(COMMENT_PREFIX);
     let sql = format!(

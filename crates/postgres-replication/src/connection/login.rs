@@ -5,6 +5,10 @@
 use std::time::Duration;
 
 use fallible_iterator::FallibleIterator;
+use pgoutbox_postgres_client::pooler::DIRECT_OPTION;
+use pgoutbox_postgres_client::tls::{self, Fallback};
+use pgoutbox_postgres_client::{AuthMethod, Host, Settings};
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{
     ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256,
@@ -15,10 +19,6 @@ use tokio::time::Instant;
 use tokio_postgres::config::ChannelBinding as Binding;
 
 use super::{Connection, connection_failure, open, protocol_violation};
-use crate::postgres::client::pooler::DIRECT_OPTION;
-use crate::postgres::client::tls::{self, Fallback};
-use crate::postgres::client::{AuthMethod, Host, Settings};
-use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "log in for replication";
 

@@ -5,15 +5,15 @@ use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
 use openssl::ssl::Ssl;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_client::tls::{self, Fallback};
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 
 use super::super::encrypted::BufferedTls;
 use super::super::socket::{Socket, Transport};
 use super::{connection_failure, is_timeout};
-use crate::postgres::client::Settings;
-use crate::postgres::client::tls::{self, Fallback};
-use crate::primitives::failure::Failure;
 
 /// Opens a transport. If the TLS handshake fails under `sslmode=prefer`, falls back to a new,
 /// unencrypted socket.

@@ -5,10 +5,10 @@
 //! anything is allocated.
 
 use bytes::{Buf, Bytes, TryGetError};
+use pgoutbox_outbox::{Column, LogicalMessage, Transaction};
+use pgoutbox_primitives::lsn::Lsn;
 
 use super::{DecodeError, Message, OMITTED_MESSAGE_TAG, Relation, Streamed};
-use crate::outbox::{Column, LogicalMessage, Transaction};
-use crate::primitives::lsn::Lsn;
 
 /// The microseconds from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
 const POSTGRES_EPOCH_MICROS: i64 = 946_684_800_000_000;

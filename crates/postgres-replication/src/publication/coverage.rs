@@ -10,16 +10,17 @@ mod facts;
 
 use std::collections::HashMap;
 
+use pgoutbox_config::{PostgresConfig, TableConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::advice::{CHECK, INIT};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use self::facts::RelationFacts;
 use self::table::TableCoverage;
 use super::{RowFilters, UncoveredHypertable, required_operations, watched_operations};
-use crate::config::{PostgresConfig, TableConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::advice::{CHECK, INIT};
-use crate::primitives::failure::Failure;
+use crate::quote::TableName;
 
 /// Returns the operations that the publication `$1` publishes, or no row if it does not exist.
 const PUBLISHED_OPERATIONS_SQL: &str = "\
@@ -67,6 +68,7 @@ pub struct Coverage {
 
 /// Checks how well the publication covers `tables`. `required_columns` has one list for each table,
 /// in the same order. `filters` is empty unless the relay is a shard.
+#[boxed]
 pub async fn coverage(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -11,7 +11,7 @@ use std::iter::once;
 
 use serde::Deserialize;
 
-use crate::postgres::replication::quote::TableName;
+use crate::quote::TableName;
 
 /// A table, the relatives that decide whether it is published, and their publication entries.
 #[derive(Debug, Deserialize)]

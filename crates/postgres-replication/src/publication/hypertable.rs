@@ -4,14 +4,15 @@
 //! insert, in one schema. Nobody can list a chunk before its first row, so only a publication of
 //! that schema, or of all tables, is sure to cover it.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
 use super::required_operations;
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::primitives::failure::Failure;
+use crate::quote::{TableName, literal};
 
 const ERROR_CONTEXT: &str = "looking for hypertables";
 
@@ -58,6 +59,7 @@ pub struct UncoveredHypertable {
 
 impl UncoveredHypertable {
     /// Returns all such hypertables of the database, whether or not they are configured.
+    #[boxed]
     pub async fn all(session: &SqlSession, publication: &str) -> Result<Vec<Self>, Failure> {
         if !has_catalog(session).await? {
             return Ok(Vec::new());
@@ -104,6 +106,7 @@ impl UncoveredHypertable {
     }
 }
 
+#[boxed]
 pub async fn is_hypertable(session: &SqlSession, table: &TableName) -> Result<bool, Failure> {
     if !has_catalog(session).await? {
         return Ok(false);

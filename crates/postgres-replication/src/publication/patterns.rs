@@ -1,9 +1,11 @@
 //! Expands the table name patterns of the configuration into the tables that currently match them.
 
-use crate::config::{PostgresConfig, TableConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::{TableName, fill_template, literal};
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{PostgresConfig, TableConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
+use crate::quote::{TableName, fill_template, literal};
 
 /// Lists the tables whose schema and name match the regular expressions `$1` and `$2`. It excludes
 /// partitions, whose rows arrive as rows of their root, and the system's and pgoutbox's schemas,
@@ -25,6 +27,7 @@ pub fn matching_tables_sql(schema: &str, table: &str) -> String {
 }
 
 /// Returns the tables whose schema and name match the regular expressions `schema` and `table`.
+#[boxed]
 pub async fn matching_tables(
     session: &SqlSession,
     schema: &str,
@@ -37,6 +40,7 @@ pub async fn matching_tables(
 
 /// Returns the tables that are configured by name, followed by the other tables that currently
 /// match a pattern.
+#[boxed]
 pub async fn configured_tables(
     session: &SqlSession,
     source: &PostgresConfig,

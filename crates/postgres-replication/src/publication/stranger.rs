@@ -6,18 +6,19 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::unit::counted;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
-use tracing::info;
 
 use super::coverage::{is_published, missing_table_failure};
 use super::{add_table_sql, configured_tables};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal, qualified};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
+use crate::quote::{TableName, literal, qualified};
 
 /// The most messages that are decoded to count a table's rows.
 const MAX_DECODED_MESSAGES: u32 = 100_000;
@@ -100,6 +101,7 @@ struct UnpublishedTableFacts {
 }
 
 /// Decides from the current catalogs whether the rows of `table` belong to a configured table.
+#[boxed]
 pub async fn identify_unconfigured_table(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, Settings, SqlSession};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::{FAILOVER_VERSION, PID_AND_VERSION_SQL};
-use crate::postgres::client::{Limits, Settings, SqlSession};
-use crate::postgres::replication::Connection;
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
+use crate::Connection;
+use crate::quote::literal;
 
 /// Creates the slot `name` as a copy of `original`, which may be in use. Unlike the creation of a
 /// new slot, this waits for no transaction. `record_sql` runs as it does in [`super::create`].
@@ -39,6 +40,7 @@ pub async fn supports_failover(session: &SqlSession) -> Result<bool, Failure> {
 
 /// Sets the FAILOVER option of the slot `name`. No SQL function does that, so this opens a
 /// replication connection.
+#[boxed]
 pub async fn enable_failover(
     settings: &Settings,
     application_name: &'static str,

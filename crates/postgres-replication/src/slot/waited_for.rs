@@ -6,12 +6,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{CANCELED, SqlSession};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
 use serde::Deserialize;
-use tracing::warn;
 
-use crate::postgres::client::{CANCELED, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
+use crate::quote::literal;
 
 /// Returns the transaction whose lock the backend `$1` is waiting for. Slot creation waits for one
 /// such lock at a time. The query uses `pg_locks`, because every role may read it, unlike

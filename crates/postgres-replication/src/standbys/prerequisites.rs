@@ -2,12 +2,12 @@
 //!
 //! A server's settings are not replicated, so they are read on the standby itself.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::advice::RECOVER;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::walsender::DYNAMIC_WAL_LEVEL_VERSION;
-use crate::primitives::advice::RECOVER;
-use crate::primitives::failure::Failure;
+use crate::walsender::DYNAMIC_WAL_LEVEL_VERSION;
 
 /// The first `server_version_num` with which a standby can synchronize slots.
 const SLOT_SYNCHRONIZATION_VERSION: i32 = 170_000;

@@ -9,11 +9,11 @@
 //! The formats are in the PostgreSQL manual, "Logical Replication Message Formats".
 
 use bytes::{BufMut, BytesMut};
+use pgoutbox_config::MAX_MESSAGE_PREFIX_BYTES;
+use pgoutbox_outbox::Value;
 
 use super::super::protocol::{Frame, XLOG_DATA_HEADER_BYTES};
-use crate::config::MAX_MESSAGE_PREFIX_BYTES;
-use crate::outbox::Value;
-use crate::postgres::replication::pgoutput::OMITTED_MESSAGE_TAG;
+use crate::pgoutput::OMITTED_MESSAGE_TAG;
 
 const MAX_KEPT_VALUE_BYTES: usize = 8 * 1024;
 /// Limits the total of the kept values, because a row can have thousands of small columns.
@@ -216,9 +216,10 @@ fn shorten_logical_message(message: &[u8]) -> Option<impl Iterator<Item = u8>> {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_outbox::Tuple;
+
     use super::*;
-    use crate::outbox::Tuple;
-    use crate::postgres::replication::pgoutput::Message;
+    use crate::pgoutput::Message;
 
     /// Builds the XLogData of an Insert into relation 77. `None` is a NULL value.
     fn insert_message(values: &[Option<&[u8]>]) -> Vec<u8> {

@@ -6,14 +6,15 @@
 //! another transaction has locked cannot be marked, so the stored state lists it until a later
 //! attempt succeeds.
 
+use pgoutbox_postgres_client::{LOCK_NOT_AVAILABLE, Limits, SqlSession};
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_table::page::CHANGED;
+use pgoutbox_postgres_table::{StatusColumn, Table};
+use pgoutbox_primitives::failure::Failure;
+
 use super::marks::mark_where;
 use super::poller::Poller;
-use crate::postgres::client::{LOCK_NOT_AVAILABLE, Limits, SqlSession};
-use crate::postgres::store::StoredState;
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::table::page::CHANGED;
-use crate::postgres::table::{StatusColumn, Table};
-use crate::primitives::failure::Failure;
 
 const MAX_ROWS_PER_UPDATE: u64 = 10_000;
 /// How many locked rows the stored state may list. With more, the adoption fails and the table is

@@ -15,16 +15,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::{Repair, State};
+use pgoutbox_postgres_table::{Baseline, Progress, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::is_table_specific;
 use super::nonempty::find_nonempty_tables;
 use super::poller::Poller;
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::{Repair, State};
-use crate::postgres::table::{Baseline, Progress, Table};
-use crate::primitives::failure::Failure;
 
 /// The time between two searches is this interval, plus [`EXTRA_MILLIS_PER_TABLE`] for each table.
 const BASE_SEARCH_INTERVAL: Duration = Duration::from_secs(10);

@@ -18,23 +18,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{HasSqlState as _, SqlSession, SqlState};
+use pgoutbox_postgres_replication::rows::block_count_sql;
+use pgoutbox_postgres_state::{
+    BackfillCursor, BackfillExtent, BackfillPhase, Selection, Source, State, TablePlan, TimeCursor,
+};
+use pgoutbox_postgres_table::page::{PageLimits, RowPage};
+use pgoutbox_postgres_table::{OrderTime, ServerRun, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::log::info;
 use tokio::time::Instant;
-use tracing::info;
 
 use super::by_time::{RowsByTime, TimeList};
 use super::locations::{RowLocations, SortedRows};
 use super::poller::{MIN_POLL_PAUSE, Poller};
 use super::round::ReadCursor;
-use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::replication::rows::block_count_sql;
-use crate::postgres::source::progress::{SurveyGoal, SurveyOutcome};
-use crate::postgres::source::survey::Surveys;
-use crate::postgres::state::{
-    BackfillCursor, BackfillExtent, BackfillPhase, Selection, Source, State, TablePlan, TimeCursor,
-};
-use crate::postgres::table::page::{PageLimits, RowPage};
-use crate::postgres::table::{OrderTime, ServerRun, Table};
-use crate::primitives::failure::Failure;
+use crate::progress::{SurveyGoal, SurveyOutcome};
+use crate::survey::Surveys;
 
 /// How many blocks one statement of the `Stable` phase reads.
 const BLOCKS_PER_STATEMENT: i128 = 512;
@@ -162,7 +163,7 @@ impl Poller {
         }
         if self.feed.ledger.state.pin_of(table.oid).is_some_and(|pin| pin.error.is_none()) {
             let fix = failure.known_fix();
-            tracing::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unprocessed");
+            log::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unprocessed");
         }
 
         // A new error about an undefined column reloads the table's description. The column may

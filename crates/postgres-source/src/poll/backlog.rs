@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_state::{State, TablePlan};
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::{Catalog, PgSnapshot, Progress, Table};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::is_table_specific;
 use super::nonempty::{TABLES_PER_STATEMENT, find_nonempty_tables};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::state::{State, TablePlan};
-use crate::postgres::store::StoredState;
-use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
-use crate::primitives::failure::Failure;
 
 const MAX_COUNTED_ROWS_PER_TABLE: u64 = 100_000;
 /// Probing many tables is costly, so an empty backlog is cached for one second per
@@ -56,6 +57,7 @@ impl Backlog {
 impl BacklogCounter {
     /// Whether a backlog that was last found empty still counts as empty. It does while that result
     /// is cached, or if the only new commit is the renewal of the relay's lease.
+    #[boxed]
     pub async fn is_idle(
         &mut self,
         session: &SqlSession,
@@ -74,6 +76,7 @@ impl BacklogCounter {
 
     /// Counts the backlog of the configured tables, and of the replaced ones that are still to be
     /// finished. `state` selects the unsent rows, and `stored` only supplies the epoch.
+    #[boxed]
     pub async fn count(
         &mut self,
         session: &SqlSession,

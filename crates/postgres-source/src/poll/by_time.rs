@@ -11,13 +11,13 @@
 
 use std::collections::VecDeque;
 
+use pgoutbox_postgres_client::{Limits, QuerySetting};
+use pgoutbox_postgres_table::OrderTime;
+use pgoutbox_postgres_table::page::{RowPage, select_rows_sql};
+use pgoutbox_primitives::failure::Failure;
 use tokio_postgres::SimpleQueryRow;
 
 use super::locations::{Location, MAX_LISTED_ROWS, SortedRows, locations_sql};
-use crate::postgres::client::{Limits, QuerySetting};
-use crate::postgres::table::OrderTime;
-use crate::postgres::table::page::{RowPage, select_rows_sql};
-use crate::primitives::failure::Failure;
 
 /// A query for rows in the order of `time`.
 pub(super) struct RowsByTime<'a> {

@@ -10,22 +10,22 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
+use pgoutbox_outbox::{Place, Position, Role, Transaction};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::parked::CopyFilter;
+use pgoutbox_postgres_table::page::PolledRow;
+use pgoutbox_postgres_table::{Table, digest};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::window::{Window, WindowReservation};
+use pgoutbox_relay::source::{Batch, Change, Health, ReadFrom};
+use pgoutbox_routing::Router;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::ledger::Ledger;
 use super::marks::{RowsToMark, SettledRow};
-use crate::outbox::{Place, Position, Role, Transaction};
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::Source;
-use crate::postgres::store::parked::CopyFilter;
-use crate::postgres::table::page::PolledRow;
-use crate::postgres::table::{Table, digest};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::{Window, WindowReservation};
-use crate::relay::source::{Batch, Change, Health, ReadFrom};
-use crate::routing::Router;
 
 /// While the poller waits, the ledger gets a chance to write at least this often.
 const LEDGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,16 +13,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::StateOwner;
+use pgoutbox_postgres_store::lease::LEASE_DURATION;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::{Duration, Instant};
 
 use super::marks::{MarkQueue, RowsToMark};
-use crate::outbox::Position;
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::State;
-use crate::postgres::store::StateOwner;
-use crate::postgres::store::lease::LEASE_DURATION;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
 
 /// The time between two writes while events flow.
 const WRITE_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,11 +12,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_postgres_table::page::{CHANGED, PageLimits, PageQuery, RowPage, select_rows_sql};
+use pgoutbox_postgres_table::{ServerRun, Table};
+use pgoutbox_primitives::failure::Failure;
+
 use super::key_list::KeyList;
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select_rows_sql};
-use crate::postgres::table::{ServerRun, Table};
-use crate::primitives::failure::Failure;
 
 /// How many rows one scan lists. This bounds the memory that their list takes.
 pub(super) const MAX_LISTED_ROWS: usize = 500_000;

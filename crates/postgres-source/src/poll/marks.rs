@@ -13,18 +13,18 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::text_array;
+use pgoutbox_postgres_replication::rows::RESTORE_SEARCH_PATH_SQL;
+use pgoutbox_postgres_store::parked::EpochClaim;
+use pgoutbox_postgres_table::{StatusColumn, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use postgres_protocol::escape::escape_identifier;
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::is_table_specific;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::text_array;
-use crate::postgres::replication::rows::RESTORE_SEARCH_PATH_SQL;
-use crate::postgres::store::parked::EpochClaim;
-use crate::postgres::table::{StatusColumn, Table};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
 
 /// The lock timeout is short, so that one locked table does not delay the marking of the others.
 const MARK_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_millis(100));
@@ -208,7 +208,7 @@ impl MarkQueue {
 
         // Only a lasting failure is kept for `recurring_failure` to report. A temporary one, such
         // as a lock timeout, is just retried.
-        batch.failure = Some(failure).filter(crate::postgres::client::is_persistent);
+        batch.failure = Some(failure).filter(pgoutbox_postgres_client::is_persistent);
         let count = batch.page.rows.len();
         if batch.failure.is_some() && count > 1 && may_split {
             let mut rest = batch.clone();

@@ -8,19 +8,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres_client::{SqlSession, connect};
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::record_slot;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::lsn::Lsn;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
 
 use super::PollingSetup;
 use super::poller::Poller;
-use crate::config::SourceMode;
-use crate::postgres::client::{SqlSession, connect};
-use crate::postgres::replication::slot;
-use crate::postgres::state::Source;
-use crate::postgres::store::record_slot;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
 
 /// The relay reports that it is blocked once the creation has taken this long.
 const BLOCKED_THRESHOLD: Duration = Duration::from_secs(5);

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+
 use super::is_table_specific;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
 
 /// How many tables one statement tests. The number is limited because each table takes several
 /// locks.

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
+
 use super::poller::Poller;
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
 
 impl Poller {
     /// Records which matching partitions are still attached, and so were read with their table.

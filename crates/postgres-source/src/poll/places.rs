@@ -17,16 +17,16 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use pgoutbox_postgres_client::{Limits, QuerySetting, Recurring, SqlSession};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::page::{PageLimits, PageQuery, RowPage, select_rows_sql};
+use pgoutbox_postgres_table::{Catalog, PgSnapshot, ServerRun, Table};
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::by_time::{RowsByTime, TimeList};
 use super::key_list::KeyList;
 use super::locations::{RowLocations, SortedPage, SortedRows};
-use crate::postgres::client::{Limits, QuerySetting, Recurring, SqlSession};
-use crate::postgres::state::State;
-use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select_rows_sql};
-use crate::postgres::table::{Catalog, PgSnapshot, ServerRun, Table};
-use crate::primitives::failure::Failure;
 
 /// The next new rows of a table, in order.
 #[derive(Deserialize)]

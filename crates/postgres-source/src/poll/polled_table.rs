@@ -12,18 +12,18 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use pgoutbox_postgres_client::LOCK_NOT_AVAILABLE;
+use pgoutbox_postgres_state::{Repair, State};
+use pgoutbox_postgres_store::parked::CopyFilter;
+use pgoutbox_postgres_table::page::RowPage;
+use pgoutbox_postgres_table::{Catalog, PageSizer};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::time::Instant;
 
 use super::is_unsendable;
 use super::round::ReadCursor;
-use crate::postgres::client::LOCK_NOT_AVAILABLE;
-use crate::postgres::state::{Repair, State};
-use crate::postgres::store::parked::CopyFilter;
-use crate::postgres::table::page::RowPage;
-use crate::postgres::table::{Catalog, PageSizer};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::sabotage::{self, Fault};
 
 const RETRY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
@@ -259,9 +259,10 @@ impl PolledTable {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_postgres_table::PgSnapshot;
+
     use super::AfterFailedRead::{Halt, Retry, StaySuspended, Suspend};
     use super::*;
-    use crate::postgres::table::PgSnapshot;
 
     const DIGEST: u64 = 7;
     const MAY_HALT: bool = true;

@@ -9,8 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{LOCK_NOT_AVAILABLE, SqlSession, connect, renew_after};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::{SessionAction, Source};
+use pgoutbox_postgres_store::StateOwner;
+use pgoutbox_postgres_table::page::PageLimits;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_primitives::sabotage;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, warn};
 
 use super::PollingSetup;
 use super::audit::RowAuditSchedule;
@@ -23,15 +31,7 @@ use super::round::Round;
 use super::shutdown::wait_for_shutdown;
 use super::unseen_rows::UnseenRows;
 use super::wakeup::Wakeup;
-use crate::postgres::client::{LOCK_NOT_AVAILABLE, SqlSession, connect, renew_after};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::survey::Surveys;
-use crate::postgres::state::{SessionAction, Source};
-use crate::postgres::store::StateOwner;
-use crate::postgres::table::page::PageLimits;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::sabotage;
+use crate::survey::Surveys;
 
 /// The pause after a round that found rows. It grows with each round that finds none.
 pub(super) const MIN_POLL_PAUSE: Duration = Duration::from_millis(20);

@@ -8,12 +8,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, QuerySetting, Recurring, SqlSession};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+
 use super::is_table_specific;
 use super::nonempty::TABLES_PER_STATEMENT;
-use crate::postgres::client::{Limits, QuerySetting, Recurring, SqlSession};
-use crate::postgres::state::State;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for new rows";
 /// The filter's statements prefer indexes, and reuse one plan for all executions. The short lock

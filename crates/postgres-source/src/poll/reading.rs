@@ -16,6 +16,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{LOCK_NOT_AVAILABLE, Limits, QuerySetting, SqlSession};
+use pgoutbox_postgres_replication::quote::text_array;
+use pgoutbox_postgres_state::{Repair, RoundCursor, State};
+use pgoutbox_postgres_table::page::{CHANGED, PageLimits, PageQuery, RowPage, select_rows_sql};
+use pgoutbox_postgres_table::{PgSnapshot, Progress, Table};
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::nonempty::find_nonempty_tables;
@@ -24,12 +30,6 @@ use super::poller::{MIN_POLL_PAUSE, Poller};
 use super::prefilter::find_idle_tables;
 use super::round::{ReadCursor, Round};
 use super::round_start::RoundStart;
-use crate::postgres::client::{LOCK_NOT_AVAILABLE, Limits, QuerySetting, SqlSession};
-use crate::postgres::replication::quote::text_array;
-use crate::postgres::state::{Repair, RoundCursor, State};
-use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select_rows_sql};
-use crate::postgres::table::{PgSnapshot, Progress, Table};
-use crate::primitives::failure::Failure;
 
 /// A table is not read while this many of its settled rows wait to be marked.
 const MAX_UNMARKED_ROWS: usize = 50_000;

@@ -11,17 +11,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tracing::info;
+use pgoutbox_config::{PostgresConfig, SourceMode, TableConfig};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::{Source, State, TablePlan};
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::info;
 
 use super::nonempty::find_nonempty_tables;
 use super::poller::Poller;
-use crate::config::{PostgresConfig, SourceMode, TableConfig};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::state::{Source, State, TablePlan};
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 /// The replaced tables that are being finished, by their former names.
 #[derive(Debug, Default)]

@@ -10,11 +10,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use pgoutbox_postgres_state::{BackfillCursor, RoundCursor, State};
+use pgoutbox_postgres_table::{Catalog, PgSnapshot};
 use tokio::time::Instant;
 
 use super::places::RowPlaces;
-use crate::postgres::state::{BackfillCursor, RoundCursor, State};
-use crate::postgres::table::{Catalog, PgSnapshot};
 
 #[derive(Debug, Default)]
 pub(super) struct Round {

@@ -1,8 +1,8 @@
 //! Takes the snapshot with which a polling round begins.
 
-use crate::postgres::client::{Limits, Recurring, SqlSession};
-use crate::postgres::table::{PgSnapshot, ServerRun};
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_client::{Limits, Recurring, SqlSession};
+use pgoutbox_postgres_table::{PgSnapshot, ServerRun};
+use pgoutbox_primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for new transactions";
 

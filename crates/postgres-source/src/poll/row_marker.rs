@@ -14,24 +14,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{
+    Connector, HasSqlState as _, LOCK_NOT_AVAILABLE, RenewedSession, Settings, SqlSession, SqlState,
+};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::parked::{EpochClaim, parked_ids_sql};
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::{StoredState, amend_state};
+use pgoutbox_postgres_table::{Catalog, Leftovers, StatusColumn, Table, mark_grant_sql};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_primitives::metrics::{Metrics, UpkeepJob};
+use pgoutbox_primitives::sabotage;
 use postgres_protocol::escape::escape_identifier;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, warn};
 
 use super::marks::mark_where;
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{
-    Connector, HasSqlState as _, LOCK_NOT_AVAILABLE, RenewedSession, Settings, SqlSession, SqlState,
-};
-use crate::postgres::state::State;
-use crate::postgres::store::parked::{EpochClaim, parked_ids_sql};
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::{StoredState, amend_state};
-use crate::postgres::table::{Catalog, Leftovers, StatusColumn, Table, mark_grant_sql};
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::{Metrics, UpkeepJob};
-use crate::primitives::sabotage;
 
 const MAX_ROWS_PER_UPDATE: u64 = 1000;
 

@@ -10,10 +10,9 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{CANNOT_CONNECT_NOW, Settings, connect};
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::sleep;
-
-use crate::postgres::client::{CANNOT_CONNECT_NOW, Settings, connect};
-use crate::primitives::failure::Failure;
 
 /// Logs in once per `interval`, until the server refuses that because it is shutting down. Other
 /// failures, such as too many connections or a changed password, are ignored, because they do not

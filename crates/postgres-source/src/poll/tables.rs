@@ -7,23 +7,23 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_outbox::MISSING_COLUMN_CODE;
+use pgoutbox_postgres_client::{LIMIT_EXCEEDED, SqlSession};
+use pgoutbox_postgres_state::{Repair, Source, State, TablePlan};
+use pgoutbox_postgres_store::parked::ERASED_ID_CODE;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::shards;
+use pgoutbox_postgres_table::page::CHANGED;
+use pgoutbox_postgres_table::{Catalog, StatusColumn, Table};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{info, warn};
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::is_table_specific;
 use super::polled_table::AfterFailedRead;
 use super::poller::Poller;
 use super::replaced::ReplacedTables;
-use crate::config::SourceMode;
-use crate::outbox::MISSING_COLUMN_CODE;
-use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
-use crate::postgres::state::{Repair, Source, State, TablePlan};
-use crate::postgres::store::parked::ERASED_ID_CODE;
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::shards;
-use crate::postgres::table::page::CHANGED;
-use crate::postgres::table::{Catalog, StatusColumn, Table};
-use crate::primitives::failure::{Failure, FailureClass};
 
 impl Poller {
     /// Reads the catalog, and records new and changed tables in the state.

@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres_client::{SqlSession, is_persistent};
+use pgoutbox_postgres_state::{PossibleLoss, PossibleLossCause};
+use pgoutbox_postgres_table::{MAX_STATISTICS_DELAY_SECONDS, RowCounters, Table, TableStatistics};
+use pgoutbox_primitives::log::debug;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::poller::Poller;
-use crate::config::SourceMode;
-use crate::postgres::client::{SqlSession, is_persistent};
-use crate::postgres::state::{PossibleLoss, PossibleLossCause};
-use crate::postgres::table::{MAX_STATISTICS_DELAY_SECONDS, RowCounters, Table, TableStatistics};
 
 /// How many samples must show unseen rows. The first may show rows that were read before it, since
 /// the statistics are late, and the last may show rows that the next round will read.

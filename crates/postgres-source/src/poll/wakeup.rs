@@ -9,17 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{SqlSession, listen};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
 use postgres_protocol::escape::escape_identifier;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use tracing::{info, warn};
 
 use super::PollingSetup;
-use crate::postgres::client::{SqlSession, listen};
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
 
 const RECONNECT_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
@@ -57,6 +58,7 @@ impl WakeupTrigger {
     }
 
     /// Lists the tables that have this trigger.
+    #[boxed]
     pub async fn tables(&self, session: &SqlSession) -> Result<Vec<TableName>, Failure> {
         session.read("listing triggers", TABLES_WITH_TRIGGER_SQL, &[&self.0]).await
     }

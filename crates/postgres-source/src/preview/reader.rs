@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::{Config, PostgresConfig, PreviewStart};
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_postgres_client::{RenewedSession, Settings, SqlSession, renew_after};
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::page::{PageLimits, PolledRow};
+use pgoutbox_postgres_table::{Catalog, StatusColumn, Table};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::window::{Window, WindowReservation};
+use pgoutbox_relay::source::{Batch, Change, Health};
+use pgoutbox_routing::Router;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
 
 use super::watched_table::{WatchedTable, written_since_sql};
-use crate::config::{Config, PostgresConfig, PreviewStart};
-use crate::outbox::{Place, Position};
-use crate::postgres::client::{RenewedSession, Settings, SqlSession, renew_after};
-use crate::postgres::source::poll::changes_of_page;
-use crate::postgres::store::StoredState;
-use crate::postgres::table::page::{PageLimits, PolledRow};
-use crate::postgres::table::{Catalog, StatusColumn, Table};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::{Window, WindowReservation};
-use crate::relay::source::{Batch, Change, Health};
-use crate::routing::Router;
+use crate::poll::changes_of_page;
 
 /// The pause after a round, as a multiple of the time that it spent querying the tables.
 const PAUSE_PER_QUERY_TIME: u32 = 11;

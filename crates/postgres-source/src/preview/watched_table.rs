@@ -17,15 +17,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_postgres_replication::quote::{literal, text_array};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_postgres_table::page::{self, PageLimits, PageQuery, PolledRow};
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::known_rows::{KnownRows, ROWS_ABOVE_FLOOR, RowKey};
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::postgres::replication::quote::{literal, text_array};
-use crate::postgres::table::Table;
-use crate::postgres::table::page::{self, PageLimits, PageQuery, PolledRow};
-use crate::primitives::failure::Failure;
 
 /// How many new rows one scan keeps in memory. The next round lists the rest.
 const MAX_LISTED_ROWS: usize = 50_000;

@@ -29,25 +29,26 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tracing::warn;
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_postgres_replication::publication::missing_table_failure;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::{
+    BackfillExtent, BackfillHazard, BackfillObstacle, Repair, SessionAction, Source, State,
+    TablePlan,
+};
+use pgoutbox_postgres_store::TableGap;
+use pgoutbox_postgres_store::describe_gap;
+use pgoutbox_postgres_table::{Catalog, Digests, Progress, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 
 use super::overlap::GapWatch;
 use super::permit::MAX_WATCHED_DIGESTS;
 use super::successors::Successors;
 use super::{Permit, ReaderProgress, ReopenReason, SurveyGoal, SurveyOutcome, TrackerConfig};
-use crate::config::{PostgresConfig, SourceMode};
-use crate::outbox::{Place, Position};
-use crate::postgres::replication::publication::missing_table_failure;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::state::{
-    BackfillExtent, BackfillHazard, BackfillObstacle, Repair, SessionAction, Source, State,
-    TablePlan,
-};
-use crate::postgres::store::TableGap;
-use crate::postgres::table::{Catalog, Digests, Progress, Table};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 /// The SQLSTATE of a query that uses a column which does not exist.
 const UNDEFINED_COLUMN: &str = "42703";
@@ -294,7 +295,7 @@ impl PinnedTables {
                 && has_gap(outcome)
             {
                 let TableGap { reason, fix, .. } =
-                    state.describe_gap(&config.source, catalog, table, pin, &config.role);
+                    describe_gap(&state, &config.source, catalog, table, pin, &config.role);
 
                 warn!(table = %table.name, reason, fix, "rows may not have been delivered, and cannot be backfilled automatically");
                 reported.push(table.oid);
@@ -473,7 +474,7 @@ fn backfill_obstacle(
     table: &Table,
 ) -> Option<Failure> {
     let pin = state.pin_of(table.oid)?;
-    let gap = state.describe_gap(&config.source, catalog, table, pin, &config.role);
+    let gap = describe_gap(&state, &config.source, catalog, table, pin, &config.role);
     let message = format!(
         "all tables wait, because table `{}` cannot be backfilled yet: {}",
         table.name, gap.reason

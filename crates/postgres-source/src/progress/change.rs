@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use pgoutbox_postgres_state::{GapStage, State};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+
 use super::backfill::PinChange;
 use super::{TrackerConfig, WalSnapshot};
-use crate::postgres::state::{GapStage, State};
-use crate::postgres::table::Catalog;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
 
 /// A change of the stored state. It is idempotent, and stays valid if a command has changed the
 /// state meanwhile.

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, error, info};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::time::Instant;
-use tracing::{debug, error, info};
 
 use super::schedule::Schedule;
 use super::{
     Closing, Effects, Permit, Query, ReopenReason, Response, StateChange, Tracker, WalSnapshot,
 };
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 /// The order of a check. Each stage relies on the earlier ones having read the server first.
 const STAGES: [Stage; 10] = [

@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_store::OwnTransactions;
+use pgoutbox_postgres_table::Progress;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::{Check, ReaderProgress, TrackerConfig};
-use crate::postgres::store::OwnTransactions;
-use crate::postgres::table::Progress;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
 
 /// The least time between two snapshots that become pending.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);

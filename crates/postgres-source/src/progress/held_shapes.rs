@@ -1,10 +1,10 @@
-//! Marks the streamed events of a [held](crate::postgres::state::TablePlan::Held) table, so that
+//! Marks the streamed events of a [held](pgoutbox_postgres_state::TablePlan::Held) table, so that
 //! the core parks them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::outbox::{OutboxEvent, Shape};
+use pgoutbox_outbox::{OutboxEvent, Shape};
 
 /// Caches each relation's latest shape and its marked copy, by OID, so that events share the copy.
 #[derive(Debug, Default)]

@@ -7,6 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::OwnTransactions;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use tokio::time::Instant;
 
 use super::overlap::BackfillOverlap;
@@ -14,12 +20,6 @@ use super::{
     Permit, ReaderProgress, SlotSample, StateChange, SurveyGoal, SurveyOutcome, Urgency,
     WalSnapshot,
 };
-use crate::config::PostgresConfig;
-use crate::postgres::state::State;
-use crate::postgres::store::OwnTransactions;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 #[derive(Clone, Debug)]
 pub struct TrackerConfig {

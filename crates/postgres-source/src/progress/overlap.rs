@@ -6,16 +6,16 @@
 
 use std::collections::HashSet;
 
-use crate::outbox::{OutboxEvent, Transaction};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::state::{GapStage, TableEntry};
-use crate::postgres::store::parked::RowStates;
-use crate::postgres::table::{Digests, PgSnapshot, digest};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::parked::{ParkedEvent, ParkedState};
-use crate::relay::source::Change;
-use crate::routing::ordering_hash;
+use pgoutbox_outbox::{OutboxEvent, Transaction};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::{GapStage, TableEntry};
+use pgoutbox_postgres_store::parked::RowStates;
+use pgoutbox_postgres_table::{Digests, PgSnapshot, digest};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState};
+use pgoutbox_relay::source::Change;
+use pgoutbox_routing::ordering_hash;
 
 /// WAL records are aligned to this many bytes, whereas a backfill gives its events an artificial
 /// commit LSN, one byte before the slot's position. An aligned commit LSN therefore shows that an

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::GapStage;
+use pgoutbox_postgres_table::{Catalog, PgSnapshot};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::time::Instant;
 
 use super::overlap::{BackfillOverlap, GapWatch};
-use crate::postgres::replication::slot;
-use crate::postgres::state::GapStage;
-use crate::postgres::table::{Catalog, PgSnapshot};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 /// A blocked reader counts as stalled after this time.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);

@@ -11,16 +11,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::permit::StableCatalog;
 use super::{Protocol, Query, Tracker};
-use crate::postgres::replication::slot;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 /// The minimum duration of a fallback, which doubles with each repeated one. It is reset after the
 /// reader has stayed on protocol 2 for the longest of these durations.

@@ -15,19 +15,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_outbox::{OutboxEvent, Shape, Transaction};
+use pgoutbox_postgres_replication::slot::untagged;
+use pgoutbox_postgres_state::GapStage;
+use pgoutbox_postgres_table::digest;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_relay::source::Change;
 use tokio::time::Instant;
 
 use self::streamed::Blocks;
 use super::held_shapes::HeldShapes;
 use super::overlap::BackfillOverlap;
 use super::permit::{MAX_WATCHED_DIGESTS, Permit, Protocol, ReaderProgress, Urgency};
-use crate::outbox::{OutboxEvent, Shape, Transaction};
-use crate::postgres::replication::slot::untagged;
-use crate::postgres::state::GapStage;
-use crate::postgres::table::digest;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::source::Change;
 
 /// How long to wait until a check's snapshot sees a transaction that the slot has already sent. The
 /// slot sends a commit before it becomes visible.
@@ -316,8 +316,9 @@ impl StreamState {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::Failure;
+
     use super::*;
-    use crate::primitives::failure::Failure;
 
     const IN_TRANSACTION: bool = true;
     const BETWEEN_TRANSACTIONS: bool = false;

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::Arc;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::lsn::Lsn;
+
 use super::{ReaderProgress, SurveyOutcome};
-use crate::config::PostgresConfig;
-use crate::postgres::state::State;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::lsn::Lsn;
 
 #[derive(Debug, Default)]
 pub(super) struct Successors {

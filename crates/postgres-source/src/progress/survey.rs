@@ -16,14 +16,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_state::{BackfillExtent, BackfillHazard, HazardCheck, State};
+use pgoutbox_postgres_table::{Progress, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use serde::Deserialize;
 use tokio::time::Instant;
-
-use crate::postgres::state::{BackfillExtent, BackfillHazard, HazardCheck, State};
-use crate::postgres::table::{Progress, Table};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 /// An open transaction is reported once it has delayed the survey for this long.
 const BLOCKED_THRESHOLD: Duration = Duration::from_secs(2);

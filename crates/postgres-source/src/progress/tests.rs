@@ -1,9 +1,10 @@
 //! Tests the tracker against a server without tables, which answers every query immediately. The
 //! time is simulated, so the counts are exact.
 
+use pgoutbox_config::Config;
+use pgoutbox_postgres_table::Progress;
+
 use super::*;
-use crate::config::Config;
-use crate::postgres::table::Progress;
 
 const STEP: Duration = Duration::from_millis(10);
 const STEPS_PER_SECOND: u32 = 100;

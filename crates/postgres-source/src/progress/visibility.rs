@@ -5,8 +5,8 @@
 //! a snapshot that sees it proves that its events may be sent. One snapshot serves all transactions
 //! that have ended before it.
 
-use crate::postgres::table::PgSnapshot;
-use crate::primitives::sabotage::{self, Fault};
+use pgoutbox_postgres_table::PgSnapshot;
+use pgoutbox_primitives::sabotage::{self, Fault};
 
 /// The streamed transactions whose events may be sent.
 #[derive(Clone, Debug, Default)]

@@ -1,15 +1,15 @@
 //! Runs the query that decides whether a table without an order column may be backfilled
 //! automatically.
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::{BackfillHazard, HazardCheck};
+use pgoutbox_postgres_table::{MAX_UTC_OFFSET_MICROS, interval_sql, last_rewrite_age};
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::source::progress::SurveyRequest;
-use crate::postgres::state::{BackfillHazard, HazardCheck};
-use crate::postgres::table::{MAX_UTC_OFFSET_MICROS, interval_sql, last_rewrite_age};
-use crate::primitives::failure::Failure;
+use crate::progress::SurveyRequest;
 
 /// How long before a gap one of its rows can have been created. A creation time is usually the
 /// start of the row's transaction, and can come from the application's clock.

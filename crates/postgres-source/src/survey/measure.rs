@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, SqlSession, functions};
+use pgoutbox_postgres_state::BackfillExtent;
+use pgoutbox_postgres_table::page::{MAX_KEPT_VALUE_BYTES, PageLimits, PageQuery, select_rows_sql};
+use pgoutbox_postgres_table::{Leftovers, OrderTime, Progress, ServerRun, digest};
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use crate::postgres::client::{Limits, SqlSession, functions};
-use crate::postgres::source::progress::{SurveyOutcome, SurveyRequest};
-use crate::postgres::state::BackfillExtent;
-use crate::postgres::table::page::{MAX_KEPT_VALUE_BYTES, PageLimits, PageQuery, select_rows_sql};
-use crate::postgres::table::{Leftovers, OrderTime, Progress, ServerRun, digest};
-use crate::primitives::failure::Failure;
+use crate::progress::{SurveyOutcome, SurveyRequest};
 
 /// The summary of a table's unprocessed rows in one snapshot.
 #[derive(Deserialize)]

@@ -8,14 +8,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Settings, SqlSession, connect};
+use pgoutbox_postgres_table::ServerRun;
+use pgoutbox_primitives::failure::Failure;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::SurveyJob;
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::source::progress::{Survey, SurveyOutcome, SurveyStep, Writer};
-use crate::postgres::table::ServerRun;
-use crate::primitives::failure::Failure;
+use crate::progress::{Survey, SurveyOutcome, SurveyStep, Writer};
 
 /// Lists the open transactions that write to any relation in this database.
 const WRITERS_SQL: &str = "\

@@ -17,10 +17,9 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::time::Instant;
-
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 /// The least time between two status updates.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,24 +11,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::{CANNOT_CONNECT_NOW, Limits, SqlSession, renew_after};
+use pgoutbox_postgres_store::StateOwner;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::{debug, warn};
 
 use super::Subscription;
 use super::link::Link;
 use super::queries::Queries;
-use crate::outbox::Position;
-use crate::postgres::client::{CANNOT_CONNECT_NOW, Limits, SqlSession, renew_after};
-use crate::postgres::source::progress::{
+use crate::progress::{
     BackfillOverlap, Effects, Input, OwnedState, QUIET_PAUSE, Tracker, TrackerConfig, Urgency,
 };
-use crate::postgres::source::survey::Surveys;
-use crate::postgres::store::StateOwner;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage;
+use crate::survey::Surveys;
 
 /// How long to wait after a failed connection attempt or query.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

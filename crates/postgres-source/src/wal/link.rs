@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use pgoutbox_postgres_replication::walsender::WalsenderActivity;
+use pgoutbox_postgres_store::receipts::DiscardedReceipts;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::source::RetainedLog;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::contact::ServerContact;
 use super::standbys::Standbys;
-use crate::postgres::replication::walsender::WalsenderActivity;
-use crate::postgres::source::progress::{Permit, ReaderProgress, StreamState, Urgency};
-use crate::postgres::store::receipts::DiscardedReceipts;
-use crate::primitives::clock::Now;
-use crate::primitives::lsn::Lsn;
-use crate::relay::source::RetainedLog;
+use crate::progress::{Permit, ReaderProgress, StreamState, Urgency};
 
 #[derive(Debug, Default)]
 pub(super) struct Link {
@@ -47,8 +47,8 @@ pub(super) struct Link {
 
     // The guard writes the following fields.
     pub(super) permit: watch::Sender<Arc<Permit>>,
-    /// The end of the WAL, and the [WAL budget](crate::relay::core). This is `None` if there is no
-    /// budget, or if the guard has not queried the WAL's end yet.
+    /// The end of the WAL, and the [WAL budget](pgoutbox_relay::core). This is `None` if there is
+    /// no budget, or if the guard has not queried the WAL's end yet.
     pub(super) retained_wal: Mutex<Option<RetainedLog>>,
     /// The answer to `walsender_to_observe`, until the reader takes it.
     pub(super) observation: Mutex<Option<WalsenderObservation>>,

@@ -3,20 +3,20 @@
 
 use std::sync::Arc;
 
+use pgoutbox_postgres_client::{Recurring, SqlSession, functions};
+use pgoutbox_postgres_replication::publication::{self, Coverage, coverage};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_replication::walsender::WalsenderSample;
+use pgoutbox_postgres_store::StateOwner;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_table::{Catalog, Progress};
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::Subscription;
 use super::link::{Link, WalsenderObservation};
-use crate::postgres::client::{Recurring, SqlSession, functions};
-use crate::postgres::replication::publication::{self, Coverage, coverage};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::walsender::WalsenderSample;
-use crate::postgres::source::progress::{Query, Response, WalSnapshot};
-use crate::postgres::source::survey::Surveys;
-use crate::postgres::store::StateOwner;
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::table::{Catalog, Progress};
-use crate::primitives::failure::Failure;
+use crate::progress::{Query, Response, WalSnapshot};
+use crate::survey::Surveys;
 
 const READING_SNAPSHOT: &str = "reading the server's position";
 

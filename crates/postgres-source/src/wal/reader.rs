@@ -34,10 +34,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pgoutbox_outbox::{LogicalMessages, Position, Transaction};
+use pgoutbox_postgres_client::{CANNOT_CONNECT_NOW, INTERNAL_ERROR_CLASS, is_persistent};
+use pgoutbox_postgres_replication::pgoutput::{Message, Streamed};
+use pgoutbox_postgres_replication::{
+    FillOutcome, Frame, Identity, PacingMode, Stream, publication,
+};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_relay::source::{Batch, Change};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use tracing::info;
 
 use self::commit_rate::CommitRate;
 use self::sleep::Sleeper;
@@ -45,17 +57,7 @@ use super::feedback::Feedback;
 use super::link::Link;
 use super::relation::Relations;
 use super::{ReaderStop, Subscription};
-use crate::outbox::{LogicalMessages, Position, Transaction};
-use crate::postgres::client::{CANNOT_CONNECT_NOW, INTERNAL_ERROR_CLASS, is_persistent};
-use crate::postgres::replication::pgoutput::{Message, Streamed};
-use crate::postgres::replication::{FillOutcome, Frame, Identity, PacingMode, Stream, publication};
-use crate::postgres::source::progress::{Permit, Protocol, StreamState};
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::sabotage;
-use crate::primitives::window::Window;
-use crate::relay::source::{Batch, Change};
+use crate::progress::{Permit, Protocol, StreamState};
 
 /// The longest single wait of a reader that is awake. It bounds the delay of a status update, and
 /// of the reaction to a stop request.

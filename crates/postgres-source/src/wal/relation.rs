@@ -7,17 +7,17 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tracing::debug;
+use pgoutbox_config::TableConfig;
+use pgoutbox_config::is_schedule_table;
+use pgoutbox_outbox::{Column, Shape, types};
+use pgoutbox_postgres_replication::pgoutput::Relation;
+use pgoutbox_postgres_replication::publication::UnconfiguredTable;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
 
 use super::Subscription;
-use crate::config::TableConfig;
-use crate::config::is_schedule_table;
-use crate::outbox::{Column, Shape, types};
-use crate::postgres::replication::pgoutput::Relation;
-use crate::postgres::replication::publication::UnconfiguredTable;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
 
 /// The way in which the reader treats the rows of a relation.
 #[derive(Clone, Debug)]

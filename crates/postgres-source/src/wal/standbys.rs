@@ -17,17 +17,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_postgres_client::{CANNOT_CONNECT_NOW, SqlSession, connect};
+use pgoutbox_postgres_replication::Connection;
+use pgoutbox_postgres_replication::walsender::{SERVER_START_SQL, WalsenderSample};
+use pgoutbox_postgres_table::PgSnapshot;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, warn};
 
 use super::Subscription;
-use crate::postgres::client::{CANNOT_CONNECT_NOW, SqlSession, connect};
-use crate::postgres::replication::Connection;
-use crate::postgres::replication::walsender::{SERVER_START_SQL, WalsenderSample};
-use crate::postgres::source::progress::SendableCommits;
-use crate::postgres::table::PgSnapshot;
-use crate::primitives::failure::Failure;
+use crate::progress::SendableCommits;
 
 /// The time between two snapshots while the reader asks for none.
 const IDLE_SNAPSHOT_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,23 +6,23 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Origin, PostgresConfig};
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_replication::quote::{literal, replication_literal};
+use pgoutbox_postgres_replication::slot::{PLUGIN, create_on_replication_connection, untagged};
+use pgoutbox_postgres_replication::{Connection, Identity, Stream};
+use pgoutbox_postgres_state::StreamPosition;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::window::Window;
 use postgres_protocol::escape::escape_identifier;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
 
 use super::Subscription;
 use super::standbys::InitialSetting;
-use crate::config::{Origin, PostgresConfig};
-use crate::outbox::Position;
-use crate::postgres::replication::quote::{literal, replication_literal};
-use crate::postgres::replication::slot::{PLUGIN, create_on_replication_connection, untagged};
-use crate::postgres::replication::{Connection, Identity, Stream};
-use crate::postgres::source::progress::Protocol;
-use crate::postgres::state::StreamPosition;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::window::Window;
+use crate::progress::Protocol;
 
 /// How long to wait for the response to `START_REPLICATION`. The server may have much WAL to read
 /// first.
@@ -213,8 +213,9 @@ fn create_temporary_slot(
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     #[test]
     fn a_publication_name_is_quoted_as_an_identifier_within_a_literal() {

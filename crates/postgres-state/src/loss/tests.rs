@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_table::{Progress, RowCounters};
+use pgoutbox_primitives::lsn::Lsn;
 use serde_json::json;
 
 use super::PossibleLossCause::{DeletedInGap, SlotInvalidated, UnknownDeletions};
 use super::*;
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::table::{Progress, RowCounters};
-use crate::primitives::lsn::Lsn;
 
 const MINUTE_MICROS: i64 = 60_000_000;
 

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, SourceMode};
+use pgoutbox_postgres_table::Progress;
 use serde_json::json;
 
 use self::Fact::{
@@ -12,9 +14,7 @@ use self::Fact::{
     Replaced, Requested, Superseded, Unguarded, Unordered, Unpublished,
 };
 use super::*;
-use crate::config::{Config, SourceMode};
-use crate::postgres::state::GrantWait;
-use crate::postgres::table::Progress;
+use crate::GrantWait;
 
 const OID: u32 = 1;
 const SUCCESSOR_OID: u32 = 2;

@@ -7,12 +7,12 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{Progress, Table};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
-
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::state::State;
-use crate::postgres::table::{Progress, Table};
-use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for undelivered rows";
 /// The most event IDs that are recorded for a table without an order column. While more rows are
@@ -35,6 +35,7 @@ impl CommittedRows {
     }
 
     /// Whether `table` may have a row from before the cutoff that is not settled yet.
+    #[boxed]
     pub async fn has_pending(
         &mut self,
         session: &SqlSession,

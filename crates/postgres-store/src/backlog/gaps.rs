@@ -5,20 +5,21 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication::renamed_table_fix;
+use pgoutbox_postgres_state::{
+    BackfillHazard, BackfillObstacle, Pin, PossibleLoss, PossibleLossCause, State, TablePlan,
+};
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::advice::{CHECK, INIT, RECOVER};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::ReportedFailure;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::unsent::count_rows;
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication::renamed_table_fix;
-use crate::postgres::state::{
-    BackfillHazard, BackfillObstacle, Pin, PossibleLoss, PossibleLossCause, State, TablePlan,
-};
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::advice::{CHECK, INIT, RECOVER};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::ReportedFailure;
 
 /// A table whose unprocessed rows wait for a backfill or an operator, or a possible loss.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -102,193 +103,186 @@ impl TableGap {
     }
 }
 
-impl State {
-    /// Whether [`State::gaps`] can report anything.
-    pub fn may_have_gaps(&self) -> bool {
-        !self.possible_losses(Timestamp::now()).is_empty()
-            || self.registry.tables.values().any(|entry| entry.pin.is_some())
-    }
+/// Whether [`list_gaps`] can report anything.
+pub fn may_have_gaps(state: &State) -> bool {
+    !state.possible_losses(Timestamp::now()).is_empty()
+        || state.registry.tables.values().any(|entry| entry.pin.is_some())
+}
 
-    /// Returns a gap for each possible loss, and one for each pinned table that may have rows
-    /// left to send. `role` is the relay's database role, which the fixes name.
-    pub async fn gaps(
-        &self,
-        session: &SqlSession,
-        source: &PostgresConfig,
-        catalog: &Catalog,
-        role: &str,
-    ) -> Vec<TableGap> {
-        let began = Instant::now();
-        let losses = self.possible_losses(Timestamp::now());
-        let mut gaps: Vec<_> = losses.iter().map(TableGap::of_loss).collect();
-        for (oid, entry) in &self.registry.tables {
-            let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
-            let rows = if began.elapsed() < COUNT_TIME_BUDGET {
-                count_rows(session, table, self.pending_sql(table).as_str(), Some(MAX_COUNTED_ROWS))
-                    .await
-                    .ok()
-            } else {
-                None
-            };
-
-            if rows != Some(0) {
-                gaps.push(TableGap {
-                    rows,
-                    ..self.describe_gap(source, catalog, table, pin, role)
-                });
-            }
-        }
-        gaps
-    }
-
-    /// Returns the fix for the unprocessed rows of a *superseded* table: another table has taken
-    /// its name, and is relayed without waiting for those rows.
-    pub fn superseded_table_fix(table: &Table) -> String {
-        format!(
-            "list `{}` in `source.postgres.tables`, which sends these rows, perhaps again, after newer events of their keys; \
-             or, if consumers have them all, retire the table with `{INIT} --prune`",
-            table.name
-        )
-    }
-
-    /// Describes the gap of a pinned table, without counting its rows.
-    pub fn describe_gap(
-        &self,
-        source: &PostgresConfig,
-        catalog: &Catalog,
-        table: &Table,
-        pin: &Pin,
-        role: &str,
-    ) -> TableGap {
-        let gap = TableGap { table: Some(table.name.to_string()), ..TableGap::default() };
-        let explain = |obstacle: BackfillObstacle| obstacle.explain(source, table, pin, role);
-        let read_error =
-            pin.error.clone().map(|(error, fix)| ReportedFailure::new(error, Some(fix)));
-        let (mut reason, failure) = match self.plan_for(source, catalog, table) {
-            TablePlan::Current | TablePlan::Poll | TablePlan::Survey | TablePlan::Backfill(_) => {
-                // A polling relay tries to read a table even if the catalog shows an obstacle, such
-                // as a missing privilege. Report that obstacle, which explains more than the error
-                // of the failed read.
-                let unreadable = BackfillObstacle::of_unreadable(table).map(explain);
-                (pin.reason.clone(), unreadable.or(read_error))
-            }
-            TablePlan::Gated(obstacle)
-            | TablePlan::Held(obstacle)
-            | TablePlan::StreamWithGap(obstacle) => (pin.reason.clone(), Some(explain(obstacle))),
-            // A *watched* table keeps streaming, while the relay compares its unprocessed rows with
-            // the streamed ones. If the slot has missed none, the pin is removed without a
-            // backfill. An error in that comparison therefore matters more than the obstacle to a
-            // backfill.
-            TablePlan::Watch(obstacle) => {
-                (pin.reason.clone(), read_error.or_else(|| Some(explain(obstacle))))
-            }
-            TablePlan::FinishReplaced { successor } => (
-                format!("`{}` has replaced it, and waits for its rows", successor.name),
-                read_error,
-            ),
-            TablePlan::GatedRenamed { .. } | TablePlan::Unconfigured => {
-                let (reason, fix) = self.explain_unconfigured(source, catalog, table);
-                return TableGap { reason, fix: Some(fix), ..gap };
-            }
+/// Returns a gap for each possible loss, and one for each pinned table that may have rows
+/// left to send. `role` is the relay's database role, which the fixes name.
+#[boxed]
+pub async fn list_gaps(
+    state: &State,
+    session: &SqlSession,
+    source: &PostgresConfig,
+    catalog: &Catalog,
+    role: &str,
+) -> Vec<TableGap> {
+    let began = Instant::now();
+    let losses = state.possible_losses(Timestamp::now());
+    let mut gaps: Vec<_> = losses.iter().map(TableGap::of_loss).collect();
+    for (oid, entry) in &state.registry.tables {
+        let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
+        let rows = if began.elapsed() < COUNT_TIME_BUDGET {
+            count_rows(session, table, state.pending_sql(table).as_str(), Some(MAX_COUNTED_ROWS))
+                .await
+                .ok()
+        } else {
+            None
         };
-        if let Some(predecessor) = pin.predecessor.and_then(|oid| catalog.get(oid)) {
-            reason += &format!("; it waits for `{}`, which it has replaced", predecessor.name);
-        }
-        if let Some(failure) = &failure {
-            reason += &format!("; {}", failure.error);
-        }
-        let fix = failure.as_ref().and_then(|failure| failure.fix.clone());
-        TableGap { reason, fix, failure, ..gap }
-    }
 
-    /// Returns the reason and the fix for the gap of a table that the relay no longer reads.
-    fn explain_unconfigured(
-        &self,
-        source: &PostgresConfig,
-        catalog: &Catalog,
-        table: &Table,
-    ) -> (String, String) {
-        let reason = "it is not in this relay's configuration";
-        match self.entry(table.oid) {
-            // A slot may have streamed rows after the table was pinned, as when the migration also
-            // removed it from the publication. The table's progress does not record that.
-            Some(entry) if entry.is_superseded => (
-                format!(
-                    "`{}` has replaced it; these rows may have arrived already, but the relay has no record of that",
-                    entry.name
-                ),
-                Self::superseded_table_fix(table),
-            ),
-            Some(entry) if catalog.missing_tables(source).any(|name| name == entry.name) => (
-                format!("{reason}, which still has its former name `{}`", entry.name),
-                renamed_table_fix(&entry.name, &table.name),
-            ),
-            _ => (
-                reason.to_owned(),
-                format!(
-                    "list `{}` in `source.postgres.tables`, or stop relaying it with `{INIT} --prune`",
-                    table.name
-                ),
-            ),
+        if rows != Some(0) {
+            gaps.push(TableGap { rows, ..describe_gap(state, source, catalog, table, pin, role) });
         }
+    }
+    gaps
+}
+
+/// Returns the fix for the unprocessed rows of a *superseded* table: another table has taken
+/// its name, and is relayed without waiting for those rows.
+pub fn superseded_table_fix(table: &Table) -> String {
+    format!(
+        "list `{}` in `source.postgres.tables`, which sends these rows, perhaps again, after newer events of their keys; \
+         or, if consumers have them all, retire the table with `{INIT} --prune`",
+        table.name
+    )
+}
+
+/// Describes the gap of a pinned table, without counting its rows.
+pub fn describe_gap(
+    state: &State,
+    source: &PostgresConfig,
+    catalog: &Catalog,
+    table: &Table,
+    pin: &Pin,
+    role: &str,
+) -> TableGap {
+    let gap = TableGap { table: Some(table.name.to_string()), ..TableGap::default() };
+    let explain =
+        |obstacle: BackfillObstacle| explain_obstacle(&obstacle, source, table, pin, role);
+    let read_error = pin.error.clone().map(|(error, fix)| ReportedFailure::new(error, Some(fix)));
+    let (mut reason, failure) = match state.plan_for(source, catalog, table) {
+        TablePlan::Current | TablePlan::Poll | TablePlan::Survey | TablePlan::Backfill(_) => {
+            // A polling relay tries to read a table even if the catalog shows an obstacle, such
+            // as a missing privilege. Report that obstacle, which explains more than the error
+            // of the failed read.
+            let unreadable = BackfillObstacle::of_unreadable(table).map(explain);
+            (pin.reason.clone(), unreadable.or(read_error))
+        }
+        TablePlan::Gated(obstacle)
+        | TablePlan::Held(obstacle)
+        | TablePlan::StreamWithGap(obstacle) => (pin.reason.clone(), Some(explain(obstacle))),
+        // A *watched* table keeps streaming, while the relay compares its unprocessed rows with
+        // the streamed ones. If the slot has missed none, the pin is removed without a
+        // backfill. An error in that comparison therefore matters more than the obstacle to a
+        // backfill.
+        TablePlan::Watch(obstacle) => {
+            (pin.reason.clone(), read_error.or_else(|| Some(explain(obstacle))))
+        }
+        TablePlan::FinishReplaced { successor } => {
+            (format!("`{}` has replaced it, and waits for its rows", successor.name), read_error)
+        }
+        TablePlan::GatedRenamed { .. } | TablePlan::Unconfigured => {
+            let (reason, fix) = explain_unconfigured(state, source, catalog, table);
+            return TableGap { reason, fix: Some(fix), ..gap };
+        }
+    };
+    if let Some(predecessor) = pin.predecessor.and_then(|oid| catalog.get(oid)) {
+        reason += &format!("; it waits for `{}`, which it has replaced", predecessor.name);
+    }
+    if let Some(failure) = &failure {
+        reason += &format!("; {}", failure.error);
+    }
+    let fix = failure.as_ref().and_then(|failure| failure.fix.clone());
+    TableGap { reason, fix, failure, ..gap }
+}
+
+/// Returns the reason and the fix for the gap of a table that the relay no longer reads.
+fn explain_unconfigured(
+    state: &State,
+    source: &PostgresConfig,
+    catalog: &Catalog,
+    table: &Table,
+) -> (String, String) {
+    let reason = "it is not in this relay's configuration";
+    match state.entry(table.oid) {
+        // A slot may have streamed rows after the table was pinned, as when the migration also
+        // removed it from the publication. The table's progress does not record that.
+        Some(entry) if entry.is_superseded => (
+            format!(
+                "`{}` has replaced it; these rows may have arrived already, but the relay has no record of that",
+                entry.name
+            ),
+            superseded_table_fix(table),
+        ),
+        Some(entry) if catalog.missing_tables(source).any(|name| name == entry.name) => (
+            format!("{reason}, which still has its former name `{}`", entry.name),
+            renamed_table_fix(&entry.name, &table.name),
+        ),
+        _ => (
+            reason.to_owned(),
+            format!(
+                "list `{}` in `source.postgres.tables`, or stop relaying it with `{INIT} --prune`",
+                table.name
+            ),
+        ),
     }
 }
 
-impl BackfillObstacle {
-    /// Returns the message and the fix for this obstacle of `table`.
-    fn explain(
-        &self,
-        source: &PostgresConfig,
-        table: &Table,
-        pin: &Pin,
-        role: &str,
-    ) -> ReportedFailure {
-        let (error, fix) = match self {
-            Self::Unpublished => {
-                let fix = match source.mode {
-                    // Without the option, `init` would skip the rows that the gap announces.
-                    SourceMode::Wal if table.is_named && pin.reason == Pin::REASON_NEW_TABLE => {
-                        format!("`{INIT} --existing send --url ADMIN`")
-                    }
-                    SourceMode::Wal => format!("`{INIT} --url ADMIN`"),
-                    SourceMode::Table => {
-                        "if the switch to polling stalls, run the relay with its previous configuration and repair the publication".to_owned()
-                    }
-                };
-                (UNPUBLISHED.to_owned(), fix)
-            }
-            Self::NoSelect => {
-                let fix = match source.mode {
-                    SourceMode::Wal => table.streaming_fix(role),
-                    SourceMode::Table => table.polling_fix(role),
-                };
-                (format!("role `{role}` cannot read all its rows"), fix)
-            }
-            Self::Columns(failure) => {
-                let fix = failure.known_fix().map_or_else(|| format!("`{CHECK}`"), str::to_owned);
-                return ReportedFailure { fix: Some(fix), ..ReportedFailure::of(failure) };
-            }
-            Self::OriginFilter => (
-                "a backfill cannot apply `origin: none`".to_owned(),
-                format!("`{RECOVER}` sends these rows whatever their origin"),
-            ),
-            Self::Unsafe(BackfillHazard::NoOrder) => (
-                "its new events are parked, because it has no identity or serial column and no creation time".to_owned(),
-                format!("`{RECOVER}` sends these rows and the parked events, but not in order"),
-            ),
-            Self::Unsafe(BackfillHazard::HistoryLooksNew) => (
-                "its new events are parked, because a rewrite, a copy or an update has made old rows look new".to_owned(),
-                format!("`{RECOVER}` sends these rows by their creation time, including those that were delivered before"),
-            ),
-            Self::NoOrderColumn if table.order_time().is_some() => (
-                "it has no identity or serial column".to_owned(),
-                format!("`{RECOVER}` sends these rows, after newer events of their keys"),
-            ),
-            Self::NoOrderColumn => (
-                "it has no identity or serial column".to_owned(),
-                format!("`{RECOVER}` sends these rows, but not in order"),
-            ),
-        };
-        ReportedFailure::new(error, Some(fix))
-    }
+/// Returns the message and the fix for an obstacle of `table`.
+fn explain_obstacle(
+    obstacle: &BackfillObstacle,
+    source: &PostgresConfig,
+    table: &Table,
+    pin: &Pin,
+    role: &str,
+) -> ReportedFailure {
+    let (error, fix) = match obstacle {
+        BackfillObstacle::Unpublished => {
+            let fix = match source.mode {
+                // Without the option, `init` would skip the rows that the gap announces.
+                SourceMode::Wal if table.is_named && pin.reason == Pin::REASON_NEW_TABLE => {
+                    format!("`{INIT} --existing send --url ADMIN`")
+                }
+                SourceMode::Wal => format!("`{INIT} --url ADMIN`"),
+                SourceMode::Table => {
+                    "if the switch to polling stalls, run the relay with its previous configuration and repair the publication".to_owned()
+                }
+            };
+            (UNPUBLISHED.to_owned(), fix)
+        }
+        BackfillObstacle::NoSelect => {
+            let fix = match source.mode {
+                SourceMode::Wal => table.streaming_fix(role),
+                SourceMode::Table => table.polling_fix(role),
+            };
+            (format!("role `{role}` cannot read all its rows"), fix)
+        }
+        BackfillObstacle::Columns(failure) => {
+            let fix = failure.known_fix().map_or_else(|| format!("`{CHECK}`"), str::to_owned);
+            return ReportedFailure { fix: Some(fix), ..ReportedFailure::of(failure) };
+        }
+        BackfillObstacle::OriginFilter => (
+            "a backfill cannot apply `origin: none`".to_owned(),
+            format!("`{RECOVER}` sends these rows whatever their origin"),
+        ),
+        BackfillObstacle::Unsafe(BackfillHazard::NoOrder) => (
+            "its new events are parked, because it has no identity or serial column and no creation time".to_owned(),
+            format!("`{RECOVER}` sends these rows and the parked events, but not in order"),
+        ),
+        BackfillObstacle::Unsafe(BackfillHazard::HistoryLooksNew) => (
+            "its new events are parked, because a rewrite, a copy or an update has made old rows look new".to_owned(),
+            format!("`{RECOVER}` sends these rows by their creation time, including those that were delivered before"),
+        ),
+        BackfillObstacle::NoOrderColumn if table.order_time().is_some() => (
+            "it has no identity or serial column".to_owned(),
+            format!("`{RECOVER}` sends these rows, after newer events of their keys"),
+        ),
+        BackfillObstacle::NoOrderColumn => (
+            "it has no identity or serial column".to_owned(),
+            format!("`{RECOVER}` sends these rows, but not in order"),
+        ),
+    };
+    ReportedFailure::new(error, Some(fix))
 }

@@ -8,18 +8,19 @@
 use std::fmt;
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::parked::ParkedFilter;
 use serde::Deserialize;
 
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::store::parked::EpochClaim;
-use crate::postgres::store::schema::{TableState, table_state};
-use crate::postgres::store::{parked, resend_job};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
-use crate::relay::parked::ParkedFilter;
+use crate::parked::EpochClaim;
+use crate::schema::{TableState, table_state};
+use crate::{parked, resend_job};
 
 /// The timeouts for emptying a schedule table, which may be large.
 const DELETE_LIMITS: Limits = Limits::INHERITED.with_statement(Duration::from_secs(10 * 60));
@@ -38,6 +39,7 @@ pub struct PendingEvents {
 impl PendingEvents {
     /// Counts the pending events, to report them to the operator. A count that fails is reported as
     /// unknown, so that it cannot prevent a recovery.
+    #[boxed]
     pub async fn count(session: &SqlSession, source: &PostgresConfig) -> Self {
         let slot = source.slot.as_deref().unwrap_or_default();
         let resend = resend_job::read(session, slot).await;
@@ -55,6 +57,7 @@ impl PendingEvents {
 
     /// Skips the parked events and dead letters, deletes the scheduled events, and ends an open
     /// resend. Call this in the transaction in which `claim` took ownership of the relay.
+    #[boxed]
     pub async fn discard(
         session: &SqlSession,
         source: &PostgresConfig,

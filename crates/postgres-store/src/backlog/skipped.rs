@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{Catalog, PgSnapshot, StatusColumn, Table};
+use pgoutbox_primitives::advice::{RECOVER, RESEND};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::unit::counted;
 use serde::Deserialize;
 use tokio::time::Instant;
-
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::state::State;
-use crate::postgres::table::{Catalog, PgSnapshot, StatusColumn, Table};
-use crate::primitives::advice::{RECOVER, RESEND};
-use crate::primitives::unit::counted;
 
 /// After this time, the remaining tables are reported without a count.
 const COUNT_TIME_BUDGET: Duration = Duration::from_secs(10);
@@ -70,6 +70,7 @@ impl SkipNotice {
     /// Counts the `skipped` rows and builds the notice, or returns `None` if there are none.
     /// `reason` is appended to the words "treated as already sent". This function tolerates a
     /// failed count. It must be called outside a transaction, which such a failure would abort.
+    #[boxed]
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -130,6 +131,7 @@ impl SkipNotice {
 
     /// Builds the notice for a relay that adopts a slot which another client has created. It counts
     /// all existing rows, because it is unknown which of them the slot still holds.
+    #[boxed]
     pub async fn of_adopted_slot(
         session: &SqlSession,
         source: &PostgresConfig,

@@ -8,18 +8,19 @@
 use std::fmt;
 use std::sync::Arc;
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{Catalog, PgSnapshot, Table};
+use pgoutbox_primitives::advice::RECOVER;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::unit::counted;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::state::State;
-use crate::postgres::store::relay_row::view::RelayView;
-use crate::postgres::table::{Catalog, PgSnapshot, Table};
-use crate::primitives::advice::RECOVER;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::unit::counted;
+use crate::relay_row::view::RelayView;
 
 #[derive(Deserialize)]
 struct CountedRows {
@@ -47,6 +48,7 @@ pub struct UnprocessedRows {
 impl UnprocessedRows {
     /// Counts the unprocessed rows of all configured tables. Without stored state (`view`), that is
     /// every row.
+    #[boxed]
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -64,6 +66,7 @@ impl UnprocessedRows {
 
     /// Counts the unprocessed rows of `tables`. If that fails, the result reports an unknown
     /// number.
+    #[boxed]
     pub async fn count_in(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -163,6 +166,7 @@ impl UnprocessedRows {
     /// Builds the failure to report after a session has ended with `cause` at an unsendable row.
     /// The fix excludes further such rows too, because the recovery would otherwise stop at the
     /// next one. `Err` means that the search failed.
+    #[boxed]
     pub async fn unsendable_row_failure(
         &self,
         session: &SqlSession,
@@ -214,6 +218,7 @@ impl fmt::Display for UnprocessedRows {
 /// Counts the rows that meet the SQL `condition`, up to `limit`. Fails after the timeout of
 /// `Limits::COUNT`, or if row-level security would hide rows. It also fails if a column in
 /// `condition` has been renamed or dropped since the table was described.
+#[boxed]
 pub async fn count_rows(
     session: &SqlSession,
     table: &Table,
@@ -235,6 +240,7 @@ pub async fn count_rows(
 ///
 /// Several tables can have a row with that ID. If any of these rows is unsendable, only the tables
 /// with such a row are returned. Otherwise, a match in more than one table is an error.
+#[boxed]
 pub async fn tables_with_event(
     session: &SqlSession,
     view: &RelayView,

@@ -1,7 +1,7 @@
 //! Counts the rows that retention deletes, so that they can be told apart from other deletions in
 //! PostgreSQL's statistics.
 //!
-//! The counts are stored in the [extra row](crate::postgres::store::extra_row)
+//! The counts are stored in the [extra row](crate::extra_row)
 //! `<set>/cleaned/state`. They are written by the statement that deletes the rows, so they are
 //! exact whichever process cleans the table.
 

@@ -1,5 +1,5 @@
 //! Carries an operator's request from a standby to the active instance, and its answer back,
-//! through the [extra row](crate::postgres::store::extra_row) `<slot>/request/state`.
+//! through the [extra row](crate::extra_row) `<slot>/request/state`.
 //!
 //! ```text
 //!  empty ── standby ──▶ Waiting ── active ──▶ Accepted ── active ──▶ Answered or Failed
@@ -19,6 +19,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Settings, SqlSession, connect};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::advice::{PARKED_LIST, STATUS};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::{
+    ParkedAnswer, ParkedError, ParkedRequest, REQUEST_TIMEOUT, RequestSender,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -26,16 +36,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::{
     BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL,
 };
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::store::parked::EpochClaim;
-use crate::primitives::advice::{PARKED_LIST, STATUS};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::{
-    ParkedAnswer, ParkedError, ParkedRequest, REQUEST_TIMEOUT, RequestSender,
-};
+use crate::parked::EpochClaim;
 
 // The next three limits count from the arrival of a request. They end before the HTTP endpoint
 // closes its connection, so that the operator receives every outcome.
@@ -162,6 +163,7 @@ impl RequestForwarder {
     /// # Errors
     ///
     /// Returns the active instance's failure, or one that says whether the request may have run.
+    #[boxed]
     pub async fn forward(
         &self,
         request: &ParkedRequest,
@@ -377,10 +379,11 @@ fn outcome_unknown(reason: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::relay::instances::{
+    use pgoutbox_relay::instances::{
         ACTIVE_ENTRY_TIMEOUT, EXCHANGE_INTERVAL, LONE_EXCHANGE_INTERVAL,
     };
+
+    use super::*;
 
     /// Each step comes just after an exchange, and so waits a whole interval for the next.
     #[test]

@@ -2,19 +2,20 @@
 //! edit the list, and `resend --incomplete` repairs the keys in it.
 //!
 //! All shards share the list. It is stored as JSON in the [extra
-//! row](crate::postgres::store::extra_row) `<slot>/keys/state`.
+//! row](crate::extra_row) `<slot>/keys/state`.
 
 use std::collections::BTreeSet;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::{escape, truncate_with_ellipsis};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{Destination, ResendRedirect};
 use serde::{Deserialize, Serialize};
 
 use super::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::{escape, truncate_with_ellipsis};
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::{Destination, ResendRedirect};
 
 const ERROR_CONTEXT: &str = "accessing the incomplete keys in `pgoutbox.relay`";
 
@@ -221,6 +222,7 @@ pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
 
 /// Reads the list, with the current names of its tables. `set_name` is the configured slot name,
 /// which shards share.
+#[boxed]
 pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
     let row =
         session.query_one(ERROR_CONTEXT, &format!("SELECT {}", json_sql(set_name)), &[]).await?;
@@ -228,12 +230,12 @@ pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<Incomplete
 }
 
 /// Returns an SQL expression for the text that [`from_json`] reads.
-pub(in crate::postgres::store) fn json_sql(set_name: &str) -> String {
+pub(crate) fn json_sql(set_name: &str) -> String {
     ExtraRow::<Vec<IncompleteEntry>>::of(set_name).content_sql()
 }
 
 /// Parses the stored list. If it has entries, this also looks up their tables' current names.
-pub(in crate::postgres::store) async fn from_json(
+pub(crate) async fn from_json(
     session: &SqlSession,
     json: Option<&str>,
 ) -> Result<Vec<IncompleteEntry>, Failure> {
@@ -269,6 +271,7 @@ pub(in crate::postgres::store) async fn from_json(
 }
 
 /// Applies the edits in the caller's transaction.
+#[boxed]
 pub async fn apply_edits(
     session: &SqlSession,
     set_name: &str,

@@ -1,5 +1,5 @@
 //! Exchanges [entries](InstanceEntry) with the other instances of a relay, through the
-//! [extra row](crate::postgres::store::extra_row) `<slot>/instances/state`, and notices forwarded
+//! [extra row](crate::extra_row) `<slot>/instances/state`, and notices forwarded
 //! requests.
 //!
 //! An *exchange* reads that row and the row of [forwarded requests](super::forwarding), and then
@@ -15,30 +15,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{Recurring, Settings, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::RequestSender;
+use pgoutbox_relay::instances::{
+    EXCHANGE_INTERVAL, InstanceChannel, InstanceEntry, LONE_EXCHANGE_INTERVAL, RENEWAL_INTERVAL,
+    StoredRoster,
+};
+use pgoutbox_relay::ownership::Ownership;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
-use tracing::{debug, warn};
 
 use super::forwarding::{RequestForwarder, RequestReading};
 use super::{
     BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL,
 };
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Recurring, Settings, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::store::latest_session::LatestSession;
-use crate::postgres::store::lease;
-use crate::postgres::store::parked::EpochClaim;
-use crate::postgres::store::process::ThisProcess;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::RequestSender;
-use crate::relay::instances::{
-    EXCHANGE_INTERVAL, InstanceChannel, InstanceEntry, LONE_EXCHANGE_INTERVAL, RENEWAL_INTERVAL,
-    StoredRoster,
-};
-use crate::relay::ownership::Ownership;
+use crate::latest_session::LatestSession;
+use crate::lease;
+use crate::parked::EpochClaim;
+use crate::process::ThisProcess;
 
 /// The longest time for which an exchange may delay its caller.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -141,6 +142,7 @@ impl InstanceFollower {
     }
 
     /// Reads the other instances' entries, without writing anything.
+    #[boxed]
     pub async fn refresh(&self, session: &SqlSession) {
         self.run_with_timeout(async { self.read(session).await.map(drop) }).await;
     }
@@ -151,6 +153,7 @@ impl InstanceFollower {
 
     /// If an exchange is due, reads the other entries, updates this instance's own, and passes any
     /// forwarded request on to `relay`.
+    #[boxed]
     pub async fn exchange_if_due(&self, session: &SqlSession, relay: &RequestSender) {
         let began = Instant::now();
         if began < self.next_exchange_at() {
@@ -174,6 +177,7 @@ impl InstanceFollower {
     /// A session that closes cleanly, as for a reload, can keep its lease for the next session. If
     /// the process exits in between, this releases that lease. Any other lease is left to expire,
     /// because a failed session may still have events in flight.
+    #[boxed]
     pub async fn leave(&self) {
         self.channel.leave();
         let Some(forwarder) = &self.forwarder else { return };

@@ -1,13 +1,14 @@
-//! Finds the [extra rows](crate::postgres::store::extra_row) whose relays are gone, so that `drop`
+//! Finds the [extra rows](crate::extra_row) whose relays are gone, so that `drop`
 //! deletes them and a new relay inherits none.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
+
 use super::ExtraRowKind;
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
 
 /// Returns an SQL condition for the extra rows that no relay uses any more. Relays that meet the
 /// SQL condition `is_leaving` are about to be dropped, and do not count.
-pub(in crate::postgres::store) fn is_orphan_sql(is_leaving: &str) -> String {
+pub(crate) fn is_orphan_sql(is_leaving: &str) -> String {
     let is_any_of = |kinds: &[ExtraRowKind]| {
         Vec::from_iter(kinds.iter().map(|kind| format!("slot LIKE '%{}'", kind.suffix())))
             .join(" OR ")
@@ -29,7 +30,7 @@ pub(in crate::postgres::store) fn is_orphan_sql(is_leaving: &str) -> String {
 
 /// Empties the extra rows that the `drop` of an earlier release has left behind. The relay's role
 /// lacks `DELETE`, so this only clears the column `polled`, which holds their content.
-pub(in crate::postgres::store) async fn clear(session: &SqlSession) -> Result<(), Failure> {
+pub(crate) async fn clear(session: &SqlSession) -> Result<(), Failure> {
     let context = "clearing unused rows of `pgoutbox.relay`";
     let is_orphan = is_orphan_sql(/* is_leaving */ "false");
     let select = format!("SELECT slot FROM pgoutbox.relay WHERE {is_orphan}");

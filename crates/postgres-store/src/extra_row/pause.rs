@@ -1,6 +1,6 @@
 //! Stores the pauses of sinks, for the commands that change them and the relays that follow them.
 //!
-//! The pauses and their acknowledgements are [extra rows](crate::postgres::store::extra_row), so a
+//! The pauses and their acknowledgements are [extra rows](crate::extra_row), so a
 //! restored dump keeps its pauses. Each change gives the pauses a higher *revision* number.
 //!
 //! | Row | Writer | Content |
@@ -12,15 +12,16 @@
 
 mod follower;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::pause::Pauses;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
 
 pub use self::follower::PauseFollower;
 use super::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::Pauses;
 
 const READING: &str = "reading the pauses in `pgoutbox.relay`";
 const WRITING: &str = "writing the pauses in `pgoutbox.relay`";
@@ -45,12 +46,12 @@ impl StoredPauses {
     }
 
     /// Returns the select list that [`Self::from_row`] reads.
-    pub(in crate::postgres::store) fn columns_sql(set: &str) -> String {
+    pub(crate) fn columns_sql(set: &str) -> String {
         let pauses = ExtraRow::<Pauses>::of(set).content_sql();
         format!("{pauses} AS pauses, {NOW_MICROS_SQL} AS now_micros")
     }
 
-    pub(in crate::postgres::store) fn from_row(row: &Row, set: &str) -> Result<Self, Failure> {
+    pub(crate) fn from_row(row: &Row, set: &str) -> Result<Self, Failure> {
         let pause_row = ExtraRow::<Pauses>::of(set);
         let now = Timestamp::from_micros(row.get("now_micros"));
 
@@ -68,6 +69,7 @@ impl StoredPauses {
 
     /// Begins a transaction, and reads the pauses under a lock, so that concurrent commands keep
     /// each other's changes. Either call [`Self::commit`], or drop the session to roll back.
+    #[boxed]
     pub async fn lock(session: &SqlSession, set: &str) -> Result<Self, Failure> {
         // An unavailable synchronous standby must not keep an operator from pausing or resuming.
         session.begin(WRITING, Limits::INHERITED, "SET LOCAL synchronous_commit = local").await?;

@@ -1,18 +1,19 @@
 //! Reads and creates the token of the HTTP endpoint, in the
-//! [extra row](crate::postgres::store::extra_row) `<set>/token/state`.
+//! [extra row](crate::extra_row) `<set>/token/state`.
 //!
 //! The first writer wins, so all instances and shards of a relay have the same token. The server
 //! generates it, because a value in a statement could reach the server's log.
 
+use pgoutbox_config::{PostgresConfig, Secret};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::instances::StoredToken;
 use serde::{Deserialize, Serialize};
 
 use super::{BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot};
-use crate::config::{PostgresConfig, Secret};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::store::format::NEWEST_FORMAT;
-use crate::primitives::failure::Failure;
-use crate::relay::instances::StoredToken;
+use crate::format::NEWEST_FORMAT;
 
 const READING: &str = "reading the relay's token in `pgoutbox.relay`";
 const WRITING: &str = "storing the relay's token in `pgoutbox.relay`";
@@ -36,6 +37,7 @@ impl ExtraRowContent for TokenContent {
 }
 
 /// Returns the stored token, or `None` if no instance has stored one yet.
+#[boxed]
 pub async fn read(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -48,6 +50,7 @@ pub async fn read(
 
 /// Returns the stored token, after creating it if necessary. Returns `None` for a relay without
 /// stored state, as before `init` and after `drop`.
+#[boxed]
 pub async fn read_or_create(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -93,12 +96,12 @@ async fn read_row(session: &SqlSession, set: &str) -> Result<Option<StoredToken>
 }
 
 /// Returns the select list with the arguments of [`parse`].
-pub(in crate::postgres::store) fn columns_sql(set: &str) -> String {
+pub(crate) fn columns_sql(set: &str) -> String {
     let json = ExtraRow::<TokenContent>::of(set).content_sql();
     format!("{json} AS token, {DATABASE_SQL} AS token_database")
 }
 
-pub(in crate::postgres::store) fn parse(
+pub(crate) fn parse(
     set: &str,
     json: Option<&str>,
     database: &str,

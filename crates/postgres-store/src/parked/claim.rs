@@ -7,16 +7,17 @@
 
 use std::sync::Arc;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_client::{Limits, SqlSession, functions};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_table::{Catalog, ServerRun};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use tokio_postgres::types::ToSql;
 
 use super::text::TextEncoding;
-use crate::outbox::Place;
-use crate::postgres::client::{Limits, SqlSession, functions};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::table::{Catalog, ServerRun};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 /// The failure code of a write that was rejected because another session has raised the epoch.
 pub const EPOCH_LOST: &str = "epoch";
@@ -54,13 +55,14 @@ impl EpochClaim {
     /// Takes ownership of the parked events alone, without reading or writing the rest of the
     /// relay's state. Only tests need this.
     #[cfg(feature = "internals")]
+    #[boxed]
     pub async fn take(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
         Self::raise_epoch(session, slot, ServerRun::read(session).await?).await
     }
 
     /// Raises the epoch, which fences the previous claim. It also deletes the rows of `halted`
     /// events: those were never confirmed, so the source delivers them again.
-    pub(in crate::postgres::store) async fn raise_epoch(
+    pub(crate) async fn raise_epoch(
         session: &SqlSession,
         slot: &str,
         server_run: ServerRun,

@@ -11,6 +11,17 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_table::page::MAX_KEPT_VALUE_BYTES;
+use pgoutbox_postgres_table::{Catalog, Table, digest, digest_columns};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_relay::parked::ParkedEvent;
 use postgres_protocol::escape::escape_identifier;
 
 use super::erasure::erased_copies_sql;
@@ -22,16 +33,6 @@ use super::shapes::StoredShapes;
 use super::stored::{IS_ERASED, IS_PENDING_DEAD_LETTER, StoredEvent, unescape_string};
 use super::value_row::{event_and_value_locations_sql, value_slot_sql};
 use super::{CopyFilter, EpochClaim, RowStates};
-use crate::config::PostgresConfig;
-use crate::outbox::Place;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::page::MAX_KEPT_VALUE_BYTES;
-use crate::postgres::table::{Catalog, Table, digest, digest_columns};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::parked::ParkedEvent;
 
 const ERROR_CONTEXT: &str = "comparing `pgoutbox.parked` with the outbox tables";
 
@@ -46,6 +47,7 @@ impl EpochClaim {
         Self { slot: slot.to_owned(), ..self.clone() }
     }
 
+    #[boxed]
     pub async fn tables_with_stored_events(
         &self,
         session: &SqlSession,
@@ -56,6 +58,7 @@ impl EpochClaim {
 
     /// Returns the tables that have events in a queue. [`Self::remove_copies`] has no effect on any
     /// other table.
+    #[boxed]
     pub async fn tables_with_queues(
         &self,
         session: &SqlSession,
@@ -65,6 +68,7 @@ impl EpochClaim {
     }
 
     /// Returns the tables that have a parked event at or after `position`.
+    #[boxed]
     pub async fn tables_parked_from(
         &self,
         session: &SqlSession,
@@ -161,6 +165,7 @@ impl EpochClaim {
 
     /// Finds the parked, dead and skipped events whose rows meet `condition`, so that a read can
     /// omit those rows.
+    #[boxed]
     pub async fn find_copies(
         &self,
         session: &SqlSession,
@@ -219,6 +224,7 @@ impl EpochClaim {
 
     /// Returns the digests of the table's skipped and dead-lettered events, whether or not their
     /// rows are processed.
+    #[boxed]
     pub async fn discarded_digests(
         &self,
         session: &SqlSession,
@@ -272,6 +278,7 @@ impl EpochClaim {
 
     /// Returns the erased events of each table that has some. The slot can stream one again if a
     /// backfill has stored it, and it has no digest by which to recognize it.
+    #[boxed]
     pub async fn erased_events(
         &self,
         session: &SqlSession,
@@ -301,6 +308,7 @@ impl EpochClaim {
 
     /// Moves all stored events to [`RENUMBERED_LSN`] in their order, because after a restore their
     /// LSNs are another server's.
+    #[boxed]
     pub async fn renumber(&self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::KeepForeignPositions) {
             return Ok(());
@@ -358,6 +366,7 @@ impl EpochClaim {
     /// Finds the events that are stored under a table name which `catalog` lacks, and gives them
     /// the name of the table that has their rows, if exactly one does. Restoring a dump changes
     /// the OIDs, so only the rows can then show that a table was renamed.
+    #[boxed]
     pub async fn detect_renamed_tables(
         &self,
         session: &SqlSession,

@@ -10,15 +10,17 @@
 
 use std::collections::{HashMap, HashSet};
 
+use pgoutbox_outbox::OutboxEvent;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_table::page::PolledRow;
+use pgoutbox_postgres_table::{Digests, Table, digest};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState};
+use pgoutbox_routing::{KeyExtractor, ordering_hash};
+
 use super::RowStates;
 use super::erasure::ambiguous_row_failure;
-use crate::outbox::OutboxEvent;
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::page::PolledRow;
-use crate::postgres::table::{Digests, Table, digest};
-use crate::primitives::failure::Failure;
-use crate::relay::parked::{ParkedEvent, ParkedState};
-use crate::routing::{KeyExtractor, ordering_hash};
 
 /// The copies of one table's rows that a read has not reached yet.
 #[derive(Clone, Debug, Default)]
@@ -90,6 +92,7 @@ impl CopyFilter {
 
     /// Fails if one of `rows` may be either a new row or an erased event's, because it can then be
     /// neither sent nor omitted. `slot` names the relay.
+    #[boxed]
     pub async fn refuse_ambiguous_rows(
         &mut self,
         session: &SqlSession,

@@ -15,11 +15,18 @@
 //! No hash of the payload stays, because a payload with few possible values could be guessed from
 //! it.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::{Place, Role, RoleSource, Shape};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_relay::parked::{ParkedFilter, ParkedState};
 use postgres_protocol::escape::escape_identifier;
 use ring::digest::{Context, SHA256};
 use serde_json::{Value, json};
 use tokio_postgres::types::ToSql;
-use tracing::warn;
 
 use super::EpochClaim;
 use super::operator::{FilterParameters, check_unambiguous};
@@ -31,13 +38,6 @@ use super::stored::{
 };
 use super::value_row::delete_orphaned_values;
 use super::write::queue_hash_sql;
-use crate::config::PostgresConfig;
-use crate::outbox::{Place, Role, RoleSource, Shape};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::relay::parked::{ParkedFilter, ParkedState};
 
 const ERROR_CONTEXT: &str = "erasing parked events";
 

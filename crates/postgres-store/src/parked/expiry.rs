@@ -6,14 +6,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::types;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::text_array;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+
 use super::outbox_row::{escaped_forms_sql, stored_id_sql};
 use super::value_row::event_and_value_locations_sql;
-use crate::outbox::types;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::text_array;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 /// Selects the skipped events of one table that retention may delete if their outbox rows are gone.
 #[derive(Debug)]

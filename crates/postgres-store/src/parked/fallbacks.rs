@@ -6,11 +6,13 @@
 
 use std::collections::HashSet;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 use super::EpochClaim;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
 
 /// An SQL literal for the `sink` of a fallback. No configured sink can have this name.
 const FALLBACK_SINK_SQL: &str = "'(backfill)'";
@@ -42,6 +44,7 @@ pub(super) fn is_fallback_sql() -> String {
 }
 
 impl EpochClaim {
+    #[boxed]
     pub async fn tables_with_fallbacks(
         &self,
         session: &SqlSession,

@@ -2,17 +2,18 @@
 //! event blocks a given one, which earlier events are still undelivered, and which columns the
 //! waiting events have.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::{Column, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, Place, Shape};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::pause::PAUSED_CODE;
 use serde::Deserialize;
 
 use super::stored::unescape_string;
 use super::write::queue_hash_sql;
-use crate::config::PostgresConfig;
-use crate::outbox::{Column, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, Place, Shape};
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::PAUSED_CODE;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
@@ -102,6 +103,7 @@ impl StoredColumns {
 
 /// Returns the distinct shapes that the waiting events of the configured tables have under
 /// `source`.
+#[boxed]
 pub async fn waiting_shapes(
     session: &SqlSession,
     slot: &str,
@@ -148,6 +150,7 @@ pub async fn blocking_event(
 /// the transaction `xmax`.
 ///
 /// The summaries are ordered by their oldest events, except that the transient ones come last.
+#[boxed]
 pub async fn undelivered_before(
     session: &SqlSession,
     slot: &str,

@@ -5,18 +5,18 @@
 //! therefore accepts a stored event in place of a receipt, and needs to identify both in the same
 //! way.
 
+use pgoutbox_config::TableConfig;
+use pgoutbox_outbox::{Column, ColumnBindings, Place, receipt_time_column, time_micros, types};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{TableName, literal, text_array};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptKey;
 use tokio_postgres::SimpleQueryRow;
 
 use super::lookup::{place_arrays, rows_at_place_sql};
 use super::stored::unescape_string;
-use crate::config::TableConfig;
-use crate::outbox::{Column, ColumnBindings, Place, receipt_time_column, time_micros, types};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal, text_array};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptKey;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 

@@ -8,13 +8,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_postgres_replication::quote::{literal, text_array};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::parked::{EventSelection, ListedEvent, ListedQueue};
+
 use super::operator::{ERROR_CONTEXT, make_readable, read_encoding, summary_columns_sql};
 use super::text::readable;
-use crate::outbox::Place;
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::postgres::replication::quote::{literal, text_array};
-use crate::primitives::failure::Failure;
-use crate::report::parked::{EventSelection, ListedEvent, ListedQueue};
 
 const IN_INDEX_ORDER: Limits = Limits::INHERITED
     .with(QuerySetting::NoSeqScan)
@@ -25,6 +27,7 @@ const IN_INDEX_ORDER: Limits = Limits::INHERITED
 
 /// Returns up to `limit` queues that have waiting events, ordered by their hashes, which must
 /// exceed `after`.
+#[boxed]
 pub async fn list_queues(
     session: &SqlSession,
     slot: &str,
@@ -56,6 +59,7 @@ pub async fn list_queues(
 /// Returns the first `limit` selected events, oldest first, without the skipped ones. Events that
 /// share a place with the last one are included beyond the limit, because the next page starts
 /// after that place.
+#[boxed]
 pub async fn list_events(
     session: &SqlSession,
     slot: &str,

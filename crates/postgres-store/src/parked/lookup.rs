@@ -8,7 +8,7 @@
 //! After a configuration change, two events can share a place, so the primary key also has
 //! `id_hash`.
 
-use crate::outbox::Place;
+use pgoutbox_outbox::Place;
 
 /// Returns a subquery for the rows at one place, with their `ctid`. `slot` is an SQL expression,
 /// and `place` names a relation that has the columns `commit_lsn` and `ordinal`.

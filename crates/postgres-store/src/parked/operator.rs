@@ -3,19 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::shell;
+use pgoutbox_relay::parked::{EventName, ParkedFilter, ParkedState};
+use pgoutbox_report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 use serde::Deserialize;
 use tokio_postgres::types::ToSql;
 
 use super::EpochClaim;
 use super::stored::IS_ERASED;
 use super::text::{TextEncoding, readable};
-use crate::outbox::Place;
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::shell;
-use crate::relay::parked::{EventName, ParkedFilter, ParkedState};
-use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 
 pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
@@ -115,6 +116,7 @@ pub(super) async fn read_encoding(session: &SqlSession) -> Result<TextEncoding, 
 
 /// Returns up to `limit` events that match `filter`, are in one of the `states` and follow the
 /// place `after`, oldest first.
+#[boxed]
 pub async fn find(
     session: &SqlSession,
     slot: &str,
@@ -154,6 +156,7 @@ pub async fn find(
 }
 
 /// Fails if one of the filter's IDs selects events of several tables.
+#[boxed]
 pub async fn check_unambiguous(
     session: &SqlSession,
     slot: &str,
@@ -200,6 +203,7 @@ pub async fn check_unambiguous(
 
 /// Returns the stored events with this ID, including their column values. There is usually only
 /// one.
+#[boxed]
 pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<ParkedRow>, Failure> {
     #[derive(Deserialize)]
     struct EventWithColumns {
@@ -245,6 +249,7 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
 
 /// Skips the parked, halted and dead events that match `filter`, and returns their places. Their
 /// rows stay, and record why, when and by whom they were skipped.
+#[boxed]
 pub async fn skip(
     session: &SqlSession,
     claim: &EpochClaim,

@@ -7,15 +7,15 @@
 //! and IDs are stored in the `escape` format of `bytea`, and so are the values if `is_escaped` is
 //! set. Only `parked` and `halted` events still await delivery.
 
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Value};
+use pgoutbox_postgres_client::{SqlSession, is_persistent};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_replication::rows::unique_key;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::text::TextEncoding;
-use crate::outbox::{OutboxEvent, Role, RoleSource, Value};
-use crate::postgres::client::{SqlSession, is_persistent};
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::replication::rows::unique_key;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "looking up an event's outbox row";
 

@@ -6,6 +6,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::{OutboxEvent, Place, Shape, Transaction, Tuple, Value};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals};
 use serde::Deserialize;
 use tokio_postgres::Row;
 use tokio_postgres::types::{PgLsn, ToSql};
@@ -18,13 +26,6 @@ use super::stored::{
     unescape_string,
 };
 use super::value_row::{Accept, ValueRow};
-use crate::config::PostgresConfig;
-use crate::outbox::{OutboxEvent, Place, Shape, Transaction, Tuple, Value};
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals};
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 /// In a [`Tuple`], a value is preceded by its kind and its length.
@@ -71,6 +72,7 @@ struct QueueRow {
 }
 
 /// Returns a summary of each of the relay's queues, oldest first.
+#[boxed]
 pub async fn queues(session: &SqlSession, slot: &str) -> Result<Vec<ParkedQueueSummary>, Failure> {
     let mut found = session.read::<QueueRow>(ERROR_CONTEXT, &queues_query(), &[&slot]).await?;
     // The server would need a temporary file to sort many of these wide rows.
@@ -128,6 +130,7 @@ pub struct SettledEvent {
 }
 
 /// Returns all settled events that the relay has stored.
+#[boxed]
 pub async fn settled_events(
     session: &SqlSession,
     slot: &str,
@@ -145,6 +148,7 @@ pub async fn settled_events(
 }
 
 /// Returns the number and size of the relay's parked events and dead letters, without fallbacks.
+#[boxed]
 pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Failure> {
     let sql = format!(
         "SELECT count(*) AS events, coalesce(sum(size), 0)::bigint AS bytes
@@ -164,6 +168,7 @@ pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Fa
 ///
 /// Columns get their roles from the current configuration. If their table is no longer configured,
 /// they have none. A logical message keeps the roles that its prefix had last.
+#[boxed]
 pub async fn load(
     session: &SqlSession,
     slot: &str,

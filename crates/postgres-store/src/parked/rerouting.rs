@@ -7,10 +7,18 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_outbox::{Role, RoleSource};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::parked::{Assignment, ParkedEvent, ParkedState, Rerouter, qualified_name};
 use serde_json::{Value, json};
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
-use tracing::{info, warn};
 
 use super::lookup::rows_at_place_sql;
 use super::shapes::StoredShapes;
@@ -18,13 +26,6 @@ use super::stored::{COLUMNS, ColumnReader, StoredEvent, StoredRowError};
 use super::text::TextEncoding;
 use super::write::queue_hash_sql;
 use super::{EpochClaim, read};
-use crate::config::{Config, PostgresConfig};
-use crate::outbox::{Role, RoleSource};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::relay::parked::{Assignment, ParkedEvent, ParkedState, Rerouter, qualified_name};
 
 const ERROR_CONTEXT: &str = "rerouting parked events";
 const MAX_PAGE_EVENTS: usize = 1000;
@@ -55,6 +56,7 @@ impl<'a> PageRow<'a> {
 ///
 /// It must complete before each session. Rows are independent of each other, so the next call
 /// finishes an interrupted one.
+#[boxed]
 pub async fn reroute(
     session: &SqlSession,
     claim: &EpochClaim,

@@ -9,22 +9,23 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_outbox::{
+    INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, OutboxEvent, Place, Role, RoleSource, Transaction,
+    time_micros, types,
+};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{literal, text_array};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::ParkedState;
 use tokio_postgres::SimpleQueryRow;
 
 use super::erasure::{ROW_DELETED, may_have_aggregate};
 use super::outbox_row::{escaped_forms_sql, stored_ids_sql};
 use super::stored::IS_ERASED;
 use super::text::{TextEncoding, unescape};
-use crate::outbox::{
-    INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, OutboxEvent, Place, Role, RoleSource, Transaction,
-    time_micros, types,
-};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{literal, text_array};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::ParkedState;
 
 const IS_SET_ASIDE: &str = "fate IN ('skipped', 'dead')";
 
@@ -137,6 +138,7 @@ impl StoredAggregate {
 
 impl RowStates {
     /// Reads the stored events, in any state, that have the ID of one of `events`.
+    #[boxed]
     pub async fn of_events(
         session: &SqlSession,
         slot: &str,
@@ -156,6 +158,7 @@ impl RowStates {
     }
 
     /// Reads all skipped and dead events of the table.
+    #[boxed]
     pub async fn of_set_aside_events(
         session: &SqlSession,
         slot: &str,

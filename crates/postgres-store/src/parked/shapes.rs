@@ -5,13 +5,14 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use pgoutbox_config::{PostgresConfig, TableConfig};
+use pgoutbox_outbox::{ColumnBindings, ColumnHold, MISSING_COLUMN_CODE, RoleSource, Shape};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+
 use super::stored::{StoredEvent, unescape_string};
-use crate::config::{PostgresConfig, TableConfig};
-use crate::outbox::{ColumnBindings, ColumnHold, MISSING_COLUMN_CODE, RoleSource, Shape};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
 
 /// The cache is searched for every event, so it must stay small.
 const MAX_CACHED_SHAPES: usize = 32;

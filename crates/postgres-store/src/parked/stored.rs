@@ -9,17 +9,17 @@ mod encode;
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use pgoutbox_outbox::{Column, Place, Role, Shape, Value};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub(super) use self::decode::{ColumnReader, StoredRowError};
 pub(super) use self::encode::{column_arrays, rows_from_arrays_sql};
 use super::text::{TextEncoding, unescape};
-use crate::outbox::{Column, Place, Role, Shape, Value};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
 
 /// A larger value is omitted, because escaping could make it exceed the server's limit on the size
 /// of a parameter.

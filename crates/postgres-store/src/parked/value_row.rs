@@ -7,16 +7,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, SqlSession, is_persistent};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::parked::ParkedEvent;
 use postgres_protocol::escape::escape_identifier;
 
 use super::EpochClaim;
 use super::lookup::rows_at_place_sql;
 use super::outbox_row::{self, VALUE_ENCODING_SQL};
 use super::stored::StoredEvent;
-use crate::postgres::client::{Limits, SqlSession, is_persistent};
-use crate::postgres::replication::quote::literal;
-use crate::primitives::failure::Failure;
-use crate::relay::parked::ParkedEvent;
 
 const ERROR_CONTEXT: &str = "copying an oversized value to `pgoutbox.parked`";
 
@@ -191,7 +191,7 @@ pub async fn delete_orphaned_values(
 
 /// Returns an SQL expression for the `slot` of the value rows of the relay that the SQL expression
 /// `slot` names.
-pub(in crate::postgres::store) fn value_slot_sql(slot: &str) -> String {
+pub(crate) fn value_slot_sql(slot: &str) -> String {
     format!("({slot} || '{SLOT_SUFFIX}')")
 }
 

@@ -2,8 +2,16 @@
 
 use std::collections::HashSet;
 
+use pgoutbox_outbox::{Place, Value};
+use pgoutbox_postgres_client::{SqlSession, functions};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_table::PgSnapshot;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{error, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState, Refusal};
 use tokio_postgres::types::ToSql;
-use tracing::{error, warn};
 
 use super::lookup::{place_arrays, rows_at_place_sql};
 use super::stored::{
@@ -12,13 +20,6 @@ use super::stored::{
 };
 use super::value_row::{Accept, ValueRow, event_and_value_locations_sql};
 use super::{EpochClaim, outbox_row};
-use crate::outbox::{Place, Value};
-use crate::postgres::client::{SqlSession, functions};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::table::PgSnapshot;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
 
 /// The result of [`park`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -207,6 +208,7 @@ fn is_at_places_sql(locations: &str) -> String {
 
 /// Deletes events that were delivered, with their value rows, and returns the barrier of that
 /// write.
+#[boxed]
 pub async fn remove(
     session: &SqlSession,
     claim: &EpochClaim,

@@ -9,9 +9,10 @@ mod tests;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::Table;
+
 use super::ReceiptSource;
-use crate::postgres::state::State;
-use crate::postgres::table::Table;
 
 /// The present and retired tables in a relay's state. Clones share the index of their names.
 #[derive(Clone, Debug)]

@@ -12,14 +12,14 @@ use std::mem;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tracing::debug;
+use pgoutbox_outbox::{OutboxEvent, Role, Transaction, Value, types};
+use pgoutbox_postgres_client::RenewedSession;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::log::debug;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptKey;
 
 use super::{AuditStore, MAX_UNACCOUNTED, UnaccountedRow};
-use crate::outbox::{OutboxEvent, Role, Transaction, Value, types};
-use crate::postgres::client::RenewedSession;
-use crate::postgres::table::Table;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptKey;
 
 /// The copies that have been read, but are not listed yet. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::state::{CreatedRange, Exemption, ReceiptHorizon, ReceiptLoss, State};
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::receipt::ReceiptBatch;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::{CreatedRange, Exemption, ReceiptHorizon, ReceiptLoss, State};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_relay::receipt::ReceiptBatch;
 
 /// A shared handle to the exemptions that have yet to be stored. It outlives sessions, so the
 /// exemptions survive a session's failure.

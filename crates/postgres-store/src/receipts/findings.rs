@@ -2,17 +2,17 @@
 //! `pgoutbox.unaccounted`. Retention keeps the listed rows, because they may never have been
 //! delivered.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptKey;
 use serde::{Deserialize, Serialize};
 
 use super::write::{LOCAL_COMMIT, WRITE_LIMITS, time_literal};
 use super::{KnownTables, ReceiptStatus};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::State;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptKey;
 
 /// How many unaccounted rows a relay may list. Retention can protect only listed rows, so it stops
 /// once the list is full. If a table has unaccounted rows that do not fit, its receipts no longer
@@ -150,7 +150,7 @@ impl AuditStore<'_> {
                 // `unpack` iterates over concatenated keys, and these bytes hold exactly one.
                 let key = ReceiptKey::unpack(key_bytes).next()?;
                 let created_at =
-                    created_at.and_then(|it| crate::outbox::time_micros(it.as_bytes()));
+                    created_at.and_then(|it| pgoutbox_outbox::time_micros(it.as_bytes()));
                 Some(UnaccountedRow {
                     table_oid,
                     table,

@@ -7,8 +7,8 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptBatch;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptBatch;
 
 /// A shorter pause between two writes is ignored, so that a busy table's batches are not encoded
 /// twice.

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pgoutbox_postgres_client::{Limits, QuerySetting, SqlSession};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::{Receipt, ReceiptBatch, ReceiptKey, Via};
 use tokio_postgres::SimpleQueryRow;
 
 use super::read::{ERROR_CONTEXT, ReceiptFilter, ReceiptSource, ScanPosition, epoch_micros_sql};
 use super::write::time_literal;
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Receipt, ReceiptBatch, ReceiptKey, Via};
 
 /// How far the scan continues beyond an event's creation time, because the application's clock may
 /// be ahead of the server's.
@@ -115,6 +116,7 @@ impl Search {
 
 /// Returns the receipts among `sources` for each of `wanted`, in the same order. Those of one event
 /// are ordered by their writes, oldest first.
+#[boxed]
 pub async fn find_receipts(
     session: &SqlSession,
     sources: &[ReceiptSource],

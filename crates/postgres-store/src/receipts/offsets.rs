@@ -10,17 +10,18 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pgoutbox_postgres_client::{Limits, QuerySetting, RenewedSession, SqlSession};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::{Disposition, ReceiptBatch};
+use pgoutbox_sink::ReceiptedRecord;
 use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
-use tracing::warn;
 
 use super::read::{ERROR_CONTEXT, ReceiptFilter, ReceiptSource, ScanPosition, epoch_micros_sql};
 use super::write::{current_receipt_horizon, time_literal};
-use crate::postgres::client::{Limits, QuerySetting, RenewedSession, SqlSession};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Disposition, ReceiptBatch};
-use crate::sink::ReceiptedRecord;
 
 /// The most batches that a scan reads. The sources have equal shares, but each at least one batch.
 const MAX_BATCHES: usize = 2048;
@@ -67,6 +68,7 @@ struct SourceScan {
 impl OffsetScan {
     /// Prepares a scan of the receipts that `relay` has stored until now. Call it before the
     /// session sends an event.
+    #[boxed]
     pub async fn new(session: &SqlSession, relay: &str) -> Result<Self, Failure> {
         Ok(Self {
             relay: relay.to_owned(),
@@ -84,6 +86,7 @@ impl OffsetScan {
     }
 
     /// Runs the next query. Returns the records once the scan has ended, or has failed too often.
+    #[boxed]
     pub async fn advance(&mut self, session: &mut RenewedSession) -> Option<Vec<ReceiptedRecord>> {
         let result = async { self.run_query(session.get().await?).await }.await;
         if let Err(failure) = result {

@@ -3,16 +3,17 @@
 //! Batches are indexed by table and by the time of their write. A batch is usually written soon
 //! after its outbox rows were created.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptBatch;
 use serde::Deserialize;
 use tokio_postgres::Row;
 
 use super::write::time_literal;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptBatch;
 
 pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.receipts`";
 
@@ -55,6 +56,7 @@ pub struct ReceiptFilter {
 pub type ScanPosition = (Timestamp, i64);
 
 impl ReceiptSource {
+    #[boxed]
     pub async fn all(session: &SqlSession, relay: &str) -> Result<Vec<Self>, Failure> {
         session.read(ERROR_CONTEXT, SOURCES_SQL, &[&relay]).await
     }
@@ -92,6 +94,7 @@ impl ReceiptSource {
 
     /// Reads the position and packed keys of the next batches after `after`, oldest first. The
     /// result is empty at the end.
+    #[boxed]
     pub async fn read_keys(
         &self,
         session: &SqlSession,
@@ -103,6 +106,7 @@ impl ReceiptSource {
     }
 
     /// Like [`Self::read_keys`], but reads the whole receipts.
+    #[boxed]
     pub async fn read_batches(
         &self,
         session: &SqlSession,

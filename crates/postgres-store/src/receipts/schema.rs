@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{PostgresConfig, ReceiptMode};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{dollar_quote, literal, text_array};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::CopiedRows;
-use crate::config::{PostgresConfig, ReceiptMode};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{dollar_quote, literal, text_array};
-use crate::primitives::failure::Failure;
 
 pub const TABLES: [&str; 3] = ["receipts", "unaccounted", "audit"];
 
@@ -78,6 +79,7 @@ impl ReceiptAccess {
 }
 
 /// Whether a relay with this configuration stores receipts when it connects as `role`.
+#[boxed]
 pub async fn is_enabled(
     session: &SqlSession,
     source: &PostgresConfig,

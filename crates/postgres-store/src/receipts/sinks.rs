@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::receipt::Disposition;
+
 use super::read::{ERROR_CONTEXT, ReceiptFilter, ReceiptSource};
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
-use crate::relay::receipt::Disposition;
 
 /// How many of a table's newest receipt batches are read. The newest alone is not enough: a trial
 /// of an earlier release may have taken the relay over by accident, and its receipts would hide

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres_state::{LossCause, ReceiptLoss, State};
+use pgoutbox_primitives::advice::{AUDIT, Advice, CHECK};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
 use serde::{Deserialize, Serialize};
 
 use super::MAX_UNACCOUNTED;
-use crate::postgres::state::{LossCause, ReceiptLoss, State};
-use crate::primitives::advice::{AUDIT, Advice, CHECK};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
 
 /// A failure to store receipts is reported for this many seconds after it last occurred.
 const WRITE_FAILURE_REPORT_SECONDS: f64 = 300.0;

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pgoutbox_postgres_client::{Limits, QuerySetting, Recurring, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::ReceiptHorizon;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::qualified_name;
+use pgoutbox_relay::receipt::ReceiptBatch;
 
 use super::ReceiptSource;
-use crate::postgres::client::{Limits, QuerySetting, Recurring, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::ReceiptHorizon;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::qualified_name;
-use crate::relay::receipt::ReceiptBatch;
 
 const ERROR_CONTEXT: &str = "writing to `pgoutbox.receipts`";
 
@@ -32,6 +33,7 @@ const CURRENT_HORIZON_SQL: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot()
 
 /// Stores `batches` under the configured slot name `relay`. Each gets its table's current OID, or 0
 /// if no such table exists.
+#[boxed]
 pub async fn insert(
     session: &SqlSession,
     relay: &str,
@@ -82,6 +84,7 @@ pub async fn expire(
 }
 
 /// Returns a [`ReceiptHorizon`] that lies after all rows committed so far.
+#[boxed]
 pub async fn current_receipt_horizon(session: &SqlSession) -> Result<ReceiptHorizon, Failure> {
     let context = "reading a snapshot";
     session

@@ -11,25 +11,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::Place;
+use pgoutbox_postgres_client::{RenewedSession, SqlSession};
+use pgoutbox_postgres_state::{LossCause, ReceiptLoss};
+use pgoutbox_primitives::advice::CHECK;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::{Disposition, ReceiptBatch, Receipts};
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
 
 use super::CopiedRows;
 use super::discarded::{DiscardedReceipts, candidate_table_oids};
 use super::idle::IdlePeriods;
 use super::write::{current_receipt_horizon, insert};
-use crate::config::PostgresConfig;
-use crate::outbox::Place;
-use crate::postgres::client::{RenewedSession, SqlSession};
-use crate::postgres::state::{LossCause, ReceiptLoss};
-use crate::postgres::store::parked::{EpochClaim, StoredIdentity, stored_identities};
-use crate::postgres::store::relay_row::write::amend_state;
-use crate::primitives::advice::CHECK;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{Disposition, ReceiptBatch, Receipts};
+use crate::parked::{EpochClaim, StoredIdentity, stored_identities};
+use crate::relay_row::write::amend_state;
 
 /// How long a write is retried before receipts are discarded.
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
@@ -92,6 +93,7 @@ impl ReceiptWriter {
     }
 
     /// Stores `batches` and returns `None`, or discards them and returns the current loss.
+    #[boxed]
     pub async fn write(
         &mut self,
         session: &mut RenewedSession,

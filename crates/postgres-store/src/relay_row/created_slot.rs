@@ -8,10 +8,10 @@
 //! `created_lsn`. It applies only while the slot is still at that position, so it never claims a
 //! slot that another client has advanced or has created again.
 
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::slot::SlotInfo;
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::slot::SlotInfo;
+use pgoutbox_primitives::failure::Failure;
 
 /// Writes the record, without waiting for a synchronous standby. `$slot$` is replaced with the
 /// slot's name. The columns other than `created_lsn` get the values of any new state row.

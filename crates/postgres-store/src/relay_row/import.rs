@@ -11,14 +11,13 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::{Checkpoint, Pin, Repair, Selection, Source, State, TableEntry};
+use pgoutbox_postgres_table::{Catalog, PgSnapshot, Progress, Table};
+use pgoutbox_primitives::lsn::Lsn;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
-
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::state::{Checkpoint, Pin, Repair, Selection, Source, State, TableEntry};
-use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
-use crate::primitives::lsn::Lsn;
 
 /// A running format 1 relay keeps [`RelayRow::slot_limit`] at least this far ahead of the slot's
 /// position. A clean stop sets the limit to the exact position.
@@ -37,7 +36,7 @@ pub struct RelayRow {
     /// When the relay created its slot, or `None` if it adopted a slot that another client
     /// created.
     pub created_at: Option<String>,
-    /// The relay's [epoch](crate::postgres::store).
+    /// The relay's [epoch](crate).
     pub epoch: i64,
     /// The rows that this snapshot sees predate the relay.
     pub published_from: Option<PgSnapshot>,

@@ -6,11 +6,14 @@
 
 use std::collections::BTreeSet;
 
-use super::stored::StoredState;
-use crate::postgres::client::SqlSession;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 
+use super::stored::StoredState;
+
+#[boxed]
 pub async fn no_relay_failure(session: &SqlSession, slot: &str) -> Failure {
     let failure = Failure::fixable(format!("`pgoutbox.relay` has no relay with slot `{slot}`"))
         .fix(format!("`{INIT}`"));
@@ -19,6 +22,7 @@ pub async fn no_relay_failure(session: &SqlSession, slot: &str) -> Failure {
 
 /// Begins the fix of `failure` with the names of the database's relays. The fix stays as it is if
 /// there are none, if they cannot be read, or if `configured` is one of them.
+#[boxed]
 pub async fn list_relays(session: &SqlSession, configured: &str, failure: Failure) -> Failure {
     let relays = StoredState::all(session).await.unwrap_or_default();
     // The shards of a set have the same `slot` in their configuration.

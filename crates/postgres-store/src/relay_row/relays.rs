@@ -7,20 +7,21 @@
 //!
 //! In a [`StoredState`], `row` is the relay row, and `saved_state` is the content of the state row.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication::{self, Coverage};
+use pgoutbox_postgres_replication::quote::{TableName, literal, text_array};
+use pgoutbox_postgres_state::{Checkpoint, Membership, Source, TableEntry};
+use pgoutbox_postgres_table::{StatusColumn, Table};
+use pgoutbox_primitives::advice::DROP;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use postgres_protocol::escape::escape_identifier;
 
 use super::stored::StoredState;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication::{self, Coverage};
-use crate::postgres::replication::quote::{TableName, literal, text_array};
-use crate::postgres::state::{Checkpoint, Membership, Source, TableEntry};
-use crate::postgres::store::extra_row::orphans;
-use crate::postgres::store::parked::value_slot_sql;
-use crate::postgres::table::{StatusColumn, Table};
-use crate::primitives::advice::DROP;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
+use crate::extra_row::orphans;
+use crate::parked::value_slot_sql;
 
 const TABLE_NAMES_SQL: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table
@@ -96,6 +97,7 @@ pub fn status_column_conflict(
 
 /// Builds the failure for a configured table that does not exist. It suggests the table's new name
 /// if it was renamed, or else a name that differs only in case. `Err` means that a lookup failed.
+#[boxed]
 pub async fn missing_table_failure(
     session: &SqlSession,
     name: &TableName,
@@ -123,6 +125,7 @@ pub async fn missing_table_failure(
 
 /// Returns the current name of the table that some relay has recorded as `name`, if it still
 /// exists.
+#[boxed]
 pub async fn current_table_name(
     session: &SqlSession,
     name: &TableName,
@@ -136,6 +139,7 @@ pub async fn current_table_name(
 
 /// Replaces each failure in `coverage` that reports a missing table with the more helpful
 /// [`missing_table_failure`].
+#[boxed]
 pub async fn explain_missing_tables(
     session: &SqlSession,
     coverage: &mut Coverage,
@@ -152,6 +156,7 @@ pub async fn explain_missing_tables(
 
 /// Returns the current names of the tables that a relay has read, or that its stored names and
 /// patterns select.
+#[boxed]
 pub async fn tables_of(
     session: &SqlSession,
     relay: &StoredState,
@@ -318,6 +323,7 @@ impl StoredState {
 /// Returns the slot of another relay that already streams the `publication` that the new relay
 /// `slot` would use. Only a new relay is checked, so the result is `None` if `slot` already has
 /// state.
+#[boxed]
 pub async fn other_reader(
     session: &SqlSession,
     slot: &str,

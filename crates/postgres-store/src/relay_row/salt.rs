@@ -8,8 +8,8 @@
 //! The salt is in the state row's column `published_of`, which no release otherwise writes.
 //! Version 0.9.0 would erase a new field of the state's JSON.
 
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
 
 /// Gives the relay `$1` a salt, unless it already has a relay row. The salt is `$3` if the relay is
 /// the first of the set `$2`. Otherwise it is that of the other members, even if they have none. A

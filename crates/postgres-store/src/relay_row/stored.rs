@@ -10,18 +10,19 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::{Repair, Source, State, TableEntry};
+use pgoutbox_postgres_table::{Catalog, PgSnapshot, precedes_rewrite};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::import::RelayRow;
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::{Repair, Source, State, TableEntry};
-use crate::postgres::store::format::require_supported;
-use crate::postgres::store::schema::{TableState, table_state};
-use crate::postgres::table::{Catalog, PgSnapshot, precedes_rewrite};
-use crate::primitives::failure::Failure;
+use crate::format::require_supported;
+use crate::schema::{TableState, table_state};
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.relay`";
 
@@ -92,9 +93,9 @@ pub struct StoredState {
     pub server_identifier: String,
     /// The content of the state row, if there is one. It is outdated if a format 1 release has run
     /// since.
-    pub(in crate::postgres) saved_state: Option<State>,
+    pub saved_state: Option<State>,
     /// The ID of the transaction that wrote the state row, if there is one.
-    pub(in crate::postgres::store) writer_xid: Option<i64>,
+    pub(crate) writer_xid: Option<i64>,
     /// The `xmin` of the state row, if there is one. It differs from `writer_xid` if the row was
     /// copied or edited.
     state_xmin: Option<u32>,
@@ -128,12 +129,14 @@ struct Header {
 }
 
 impl StoredState {
+    #[boxed]
     pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<Self>, Failure> {
         Ok(Self::select(session, Some(slot)).await?.pop())
     }
 
     /// Reads every relay of the database. Fails if one has a newer format, because its progress is
     /// then unknown.
+    #[boxed]
     pub async fn all(session: &SqlSession) -> Result<Vec<Self>, Failure> {
         Self::select(session, /* slot */ None).await
     }
@@ -152,12 +155,12 @@ impl StoredState {
 
     /// Returns an SQL expression for the text that [`Self::from_json`] reads. It is NULL if the
     /// relay `slot` has no row.
-    pub(in crate::postgres::store) fn json_sql(slot: &str) -> String {
+    pub(crate) fn json_sql(slot: &str) -> String {
         let select = read_relays_sql().replace("$1", &literal(slot));
         format!("(SELECT to_json(joined)::text FROM ({select}) AS joined)")
     }
 
-    pub(in crate::postgres::store) fn from_json(json: &str) -> Result<Self, Failure> {
+    pub(crate) fn from_json(json: &str) -> Result<Self, Failure> {
         serde_json::from_str::<JoinedRows>(json).map_err(invalid_state)?.parse()
     }
 

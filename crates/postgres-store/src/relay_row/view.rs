@@ -1,15 +1,17 @@
 //! Reads a relay's stored state together with its tables and its slot, and reconciles them in
 //! memory. Commands and a starting session thus see the same state. Nothing is written here.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::slot::{self, SlotInfo};
+use pgoutbox_postgres_state::{Repair, State};
+use pgoutbox_postgres_table::{Catalog, CatalogCache};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+
 use super::missing::no_relay_failure;
 use super::stored::StoredState;
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::state::{Repair, State};
-use crate::postgres::table::{Catalog, CatalogCache};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug)]
 pub struct RelayView {
@@ -28,6 +30,7 @@ pub struct RelayView {
 impl RelayView {
     /// Reads the view of the relay that `source` configures. Returns `None` if it has no stored
     /// state.
+    #[boxed]
     pub async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -37,6 +40,7 @@ impl RelayView {
 
     /// Like [`Self::read`], but takes the descriptions of the tables from `catalog_cache` if it has
     /// them.
+    #[boxed]
     pub async fn read_with(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -56,6 +60,7 @@ impl RelayView {
     }
 
     /// Like [`Self::read`], but fails if the relay has no stored state.
+    #[boxed]
     pub async fn require(session: &SqlSession, source: &PostgresConfig) -> Result<Self, Failure> {
         match Self::read(session, source).await? {
             Some(view) => Ok(view),

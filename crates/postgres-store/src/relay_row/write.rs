@@ -12,25 +12,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, Recurring, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::{Checkpoint, State};
+use pgoutbox_postgres_table::{Catalog, PgSnapshot, ServerRun};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use serde::Serialize;
 
 use super::salt;
 use super::stored::{StoredState, is_original_sql};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, Recurring, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::{Checkpoint, State};
-use crate::postgres::store::extra_row::{ExtraRowKind, orphans};
-use crate::postgres::store::format::NEWEST_FORMAT;
-use crate::postgres::store::parked;
-use crate::postgres::store::parked::EpochClaim;
-use crate::postgres::store::process::ThisProcess;
-use crate::postgres::table::{Catalog, PgSnapshot, ServerRun};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
+use crate::extra_row::{ExtraRowKind, orphans};
+use crate::format::NEWEST_FORMAT;
+use crate::parked;
+use crate::parked::EpochClaim;
+use crate::process::ThisProcess;
 
 /// Describes the operation in error messages.
-pub(in crate::postgres::store) const WRITING: &str = "writing `pgoutbox.relay`";
+pub(crate) const WRITING: &str = "writing `pgoutbox.relay`";
 
 /// The timeouts of a [`StateTransaction`]. They keep a frozen process from holding the row lock.
 const TRANSACTION_LIMITS: Limits = Limits::INHERITED
@@ -68,32 +69,32 @@ SET published_to = NULL, published_at = NULL, published_of = NULL, polled = NULL
 WHERE slot = $1";
 
 /// The preconditions and options for one write of the state.
-pub(in crate::postgres::store) struct StateWrite<'a> {
-    pub(in crate::postgres::store) slot: &'a str,
+pub(crate) struct StateWrite<'a> {
+    pub(crate) slot: &'a str,
     /// The epoch that the relay row must still have.
-    pub(in crate::postgres::store) epoch: i64,
+    pub(crate) epoch: i64,
     /// The run of the server from which the state was read. Nothing is written after a restart or
     /// failover.
-    pub(in crate::postgres::store) server_run: &'a ServerRun,
+    pub(crate) server_run: &'a ServerRun,
     /// The ID of the transaction that must have written the state row last. `None` skips this
     /// check, for a caller that holds the row lock.
-    pub(in crate::postgres::store) last_writer_xid: Option<i64>,
+    pub(crate) last_writer_xid: Option<i64>,
     /// Whether to write the registry as well as the checkpoint.
-    pub(in crate::postgres::store) has_new_registry: bool,
+    pub(crate) has_new_registry: bool,
     /// Whether the caller has taken ownership of the relay. Only the owner writes the lease.
-    pub(in crate::postgres::store) owns_epoch: bool,
+    pub(crate) owns_epoch: bool,
     /// How long this process holds the lease from now on. Zero releases the lease, and `None`
     /// leaves it unchanged.
     ///
     /// Commands pass `None`, so that the next relay still waits for the existing lease. Even after
     /// a command has taken ownership, a polling relay may keep sending until its lease expires.
-    pub(in crate::postgres::store) lease: Option<Duration>,
+    pub(crate) lease: Option<Duration>,
 }
 
 impl StateWrite<'_> {
     /// Writes `state`, and returns the ID of the writing transaction. Returns `None` if a
     /// precondition does not hold.
-    pub(in crate::postgres::store) async fn run(
+    pub(crate) async fn run(
         self,
         session: &SqlSession,
         state: &State,
@@ -178,6 +179,7 @@ pub struct StateTransaction<'a> {
 }
 
 impl<'a> StateTransaction<'a> {
+    #[boxed]
     pub async fn begin(session: &'a SqlSession, slot: &'a str) -> Result<Self, Failure> {
         let server_run = ServerRun::read(session).await?;
         session.begin(WRITING, TRANSACTION_LIMITS, LOCAL_COMMIT).await?;
@@ -199,6 +201,7 @@ impl<'a> StateTransaction<'a> {
     /// Raises the epoch, which fences any running session, binds the state to this server, and
     /// applies table renames. Returns the proof of ownership, which is required to write parked
     /// events. The caller must write `state` before it commits.
+    #[boxed]
     pub async fn take_ownership(
         &mut self,
         state: &mut State,
@@ -245,7 +248,7 @@ impl<'a> StateTransaction<'a> {
 
     /// Writes `state` and the lease (see [`StateWrite::lease`]), commits, and returns the ID of
     /// this transaction.
-    pub(in crate::postgres::store) async fn commit_with_lease(
+    pub(crate) async fn commit_with_lease(
         self,
         state: &State,
         lease: Option<Duration>,
@@ -256,6 +259,7 @@ impl<'a> StateTransaction<'a> {
     }
 
     /// Writes the state without committing.
+    #[boxed]
     pub async fn save(&self, state: &State) -> Result<(), Failure> {
         self.write(state, None).await.map(drop)
     }
@@ -328,6 +332,7 @@ pub async fn amend_state(
 /// Creates the relay row and the relay's salt, and returns whether the row was missing. `position`
 /// is where the slot starts. `is_own_slot` is false if the relay adopts a slot that something else
 /// has created.
+#[boxed]
 pub async fn create_relay(
     session: &SqlSession,
     source: &PostgresConfig,

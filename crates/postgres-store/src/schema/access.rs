@@ -1,9 +1,9 @@
 //! Explains why a relay cannot use its state table, `pgoutbox.relay`: the table is missing, or
 //! privileges are.
 
-use crate::postgres::client::{HasSqlState as _, SqlState};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
+use pgoutbox_postgres_client::{HasSqlState as _, SqlState};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
 
 /// Adds a fix to the failure of a statement on the state table. A missing table becomes a
 /// *definite* failure, one that retrying cannot resolve.

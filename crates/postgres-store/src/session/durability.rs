@@ -8,14 +8,13 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_table::ServerRun;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use tokio::time::Instant;
-
-use crate::outbox::Position;
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::ServerRun;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 /// The time between two checks. It grows while the durable position stands still, for example
 /// because a standby is down.

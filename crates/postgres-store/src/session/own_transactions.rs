@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::postgres::table::PgSnapshot;
+use pgoutbox_postgres_table::PgSnapshot;
 
 const MAX_REMEMBERED_XIDS: usize = 32;
 

@@ -6,20 +6,21 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, Recurring, Settings, SqlSession};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{Catalog, RESTARTED};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::sync::watch;
 
 use super::own_transactions::OwnTransactions;
-use crate::postgres::client::{Limits, Recurring, Settings, SqlSession};
-use crate::postgres::state::State;
-use crate::postgres::store::lease::LeaseRenewal;
-use crate::postgres::store::parked::{EPOCH_LOST, EpochClaim};
-use crate::postgres::store::receipts::{DiscardedReceipts, current_receipt_horizon};
-use crate::postgres::store::relay_row::stored::StoredState;
-use crate::postgres::store::relay_row::write::{StateTransaction, StateWrite, WRITING};
-use crate::postgres::table::{Catalog, RESTARTED};
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
+use crate::lease::LeaseRenewal;
+use crate::parked::{EPOCH_LOST, EpochClaim};
+use crate::receipts::{DiscardedReceipts, current_receipt_horizon};
+use crate::relay_row::stored::StoredState;
+use crate::relay_row::write::{StateTransaction, StateWrite, WRITING};
 
 /// A session's handle for writing the stored state, with a copy of that state as last written.
 #[derive(Debug)]
@@ -153,6 +154,7 @@ impl StateOwner {
     /// A row that was committed with `synchronous_commit = off` is visible before it is on disk, so
     /// a crash could otherwise undo it after its event was delivered. Unlike WAL functions such
     /// as `pg_current_wal_flush_lsn`, a commit works on every server.
+    #[boxed]
     pub async fn flush_wal(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::SkipFlush) {
             return Ok(());
@@ -187,6 +189,7 @@ impl StateOwner {
 
     /// Returns the failure that explains why a fenced statement found no row: a server restart, or
     /// else a takeover.
+    #[boxed]
     pub async fn fencing_failure(&self, session: &SqlSession) -> Failure {
         self.claim.server_run.verify(session).await.err().unwrap_or_else(|| {
             let message =

@@ -14,25 +14,26 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_postgres_client::{CANCELED, Connector, RenewedSession, SqlSession};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_relay::parked::{ParkedEvent, Refusal};
+use pgoutbox_relay::receipt::{Disposition, FinalOutcome};
+use pgoutbox_relay::store::{ParkOutcome, Store, StoreAnswer, StoreContent, StoreJob};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
-use tracing::{debug, warn};
 
 use super::durability::{DurabilityChecks, durable_position};
-use crate::config::PostgresConfig;
-use crate::outbox::{Place, Position};
-use crate::postgres::client::{CANCELED, Connector, RenewedSession, SqlSession};
-use crate::postgres::store::parked;
-use crate::postgres::store::parked::{EpochClaim, ParkedWrite};
-use crate::postgres::store::receipts::{OffsetScan, ReceiptWriter};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::control::ParkedRequest;
-use crate::relay::parked::{ParkedEvent, Refusal};
-use crate::relay::receipt::{Disposition, FinalOutcome};
-use crate::relay::store::{ParkOutcome, Store, StoreAnswer, StoreContent, StoreJob};
+use crate::parked;
+use crate::parked::{EpochClaim, ParkedWrite};
+use crate::receipts::{OffsetScan, ReceiptWriter};
 
 /// How long the connection stays open without a job, unless receipts are stored.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,6 +46,7 @@ const MAX_LOAD_BYTES: usize = 4 << 20;
 /// Reads the summary of the stored events that a session starts with. `position` is where its
 /// source begins. Events may have been deleted since the last summary, so this also deletes the
 /// values that they have left behind.
+#[boxed]
 pub async fn read_content(
     session: &SqlSession,
     claim: &EpochClaim,

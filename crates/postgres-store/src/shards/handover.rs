@@ -7,22 +7,24 @@
 //! A [`RelayView`] has a shard's state twice: `stored` as it is in the database, and `state` with
 //! the configuration applied. It also has the shard's slot, and the `catalog` of its tables.
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::{ReplacedSet, Source, State};
+use pgoutbox_postgres_table::Progress;
+use pgoutbox_primitives::advice::{CHECK, INIT, PARKED_LIST, RECOVER, RESEND};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
+
 use super::transition::{
     ERROR_CONTEXT, concurrent_change_failure, is_prepared, lock_relays, terminate_slot_holder,
 };
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::slot;
-use crate::postgres::state::{ReplacedSet, Source, State};
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::relay_row::view::RelayView;
-use crate::postgres::store::relay_row::write::StateTransaction;
-use crate::postgres::store::{lease, resend_job};
-use crate::postgres::table::Progress;
-use crate::primitives::advice::{CHECK, INIT, PARKED_LIST, RECOVER, RESEND};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
+use crate::relay_row::relays;
+use crate::relay_row::view::RelayView;
+use crate::relay_row::write::StateTransaction;
+use crate::{lease, resend_job};
 
 /// The configuration and the stored state of each old and each new shard.
 pub struct Handover<'a> {
@@ -33,6 +35,7 @@ pub struct Handover<'a> {
 impl<'a> Handover<'a> {
     /// Reads the state of both sets. Pass an empty `new` to check the old set before the new shards
     /// exist.
+    #[boxed]
     pub async fn read(
         session: &SqlSession,
         old: &'a [PostgresConfig],
@@ -118,6 +121,7 @@ impl<'a> Handover<'a> {
     }
 
     /// Returns why the handover has to wait for an old shard, or `None` if it can happen now.
+    #[boxed]
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         // The new shards will continue at the position of the slowest old shard. That position must
         // not precede the start of any new slot, or the events in between would be lost. It
@@ -181,6 +185,7 @@ impl<'a> Handover<'a> {
 
     /// Hands over in one transaction and returns `None`, or changes nothing and returns the
     /// [obstacle](Self::obstacle). After a failure, drop the SQL session to roll back.
+    #[boxed]
     pub async fn commit(
         session: &SqlSession,
         old: &'a [PostgresConfig],

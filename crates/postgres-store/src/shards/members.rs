@@ -3,15 +3,16 @@
 //!
 //! An ordinary relay is a set of one.
 
+use pgoutbox_config::Shard;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::{Membership, ReplacedSet};
+use pgoutbox_primitives::advice::{Advice, RESHARD, RUN};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::config::Shard;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::{Membership, ReplacedSet};
-use crate::postgres::store::schema::{TableState, table_state};
-use crate::primitives::advice::{Advice, RESHARD, RUN};
-use crate::primitives::failure::Failure;
+use crate::schema::{TableState, table_state};
 
 /// Selects a [`Member`] for each relay of the set `$1`. Despite its name, the JSON column `resend`
 /// of the state row holds the registry, including the membership under the key `shard`.
@@ -69,6 +70,7 @@ impl Member {
 
 impl Members {
     /// Reads the members of `set`, which is the slot name in their common configuration.
+    #[boxed]
     pub async fn read(session: &SqlSession, set: &str) -> Result<Self, Failure> {
         if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
             return Ok(Self::default());
@@ -77,7 +79,7 @@ impl Members {
     }
 
     /// Returns an SQL expression for the members of `set` as a JSON array.
-    pub(in crate::postgres::store) fn json_sql(set: &str) -> String {
+    pub(crate) fn json_sql(set: &str) -> String {
         let select = MEMBERS_SQL.replace("$1", &literal(set));
         format!(
             "(SELECT coalesce(json_agg(members ORDER BY slot), '[]')::text FROM ({select}) AS members)"

@@ -7,23 +7,26 @@
 //! A [`StateTransaction`] locks one relay's state, and `commit_without_saving` commits its other
 //! statements without writing a new state.
 
-use crate::config::{PostgresConfig, Shard, SourceMode};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::slot;
-use crate::postgres::state::{ReplacedSet, Source, State};
-use crate::postgres::store::relay_row::stored::StoredState;
-use crate::postgres::store::relay_row::view::RelayView;
-use crate::postgres::store::relay_row::write::{StateTransaction, record_slot};
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
+use pgoutbox_config::{PostgresConfig, Shard, SourceMode};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::{ReplacedSet, Source, State};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+
+use crate::relay_row::stored::StoredState;
+use crate::relay_row::view::RelayView;
+use crate::relay_row::write::{StateTransaction, record_slot};
 
 pub(super) const ERROR_CONTEXT: &str = "changing the set of shards";
 
 /// Resets the state of a pending shard. `position` is the start of its new slot, or `None` if the
 /// shard polls. `catalog` must have been read before the slot was created, so that any later change
 /// to the tables is noticed.
+#[boxed]
 pub async fn restart_pending(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -70,6 +73,7 @@ pub fn is_prepared(source: &PostgresConfig, view: &RelayView) -> bool {
 
 /// Removes pending shards. Each slot is dropped before its state, so that an interruption leaves no
 /// slot without state.
+#[boxed]
 pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<(), Failure> {
     let locked_rows = lock_relays(session, &Vec::from_iter(pending)).await?;
     for (transaction, source) in locked_rows.iter().zip(pending) {
@@ -86,6 +90,7 @@ pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<
 
 /// Drops the slots of the replaced set, except any whose name belongs to a relay that has stored
 /// state. Returns the names of the dropped slots.
+#[boxed]
 pub async fn drop_replaced_slots(
     session: &SqlSession,
     set: &str,
@@ -106,6 +111,7 @@ pub async fn drop_replaced_slots(
 
 /// Records that nothing of the replaced set remains. A running relay continues, and picks the
 /// change up at its next write.
+#[boxed]
 pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
     let transaction = StateTransaction::begin(session, name).await?;
@@ -121,6 +127,7 @@ pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> R
 }
 
 /// Drops the slot of a pending shard, unless a concurrent `reshard` has activated that shard.
+#[boxed]
 pub async fn drop_pending_slot(session: &SqlSession, view: &RelayView) -> Result<(), Failure> {
     let name = &view.stored.row.slot;
     let transaction = StateTransaction::begin(session, name).await?;

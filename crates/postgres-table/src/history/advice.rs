@@ -2,13 +2,14 @@
 //! columns has the table's complete `former_columns` setting, so that an operator can paste it and
 //! needs only one reload. A fix with the placeholder `NEW` shows only the entry to add.
 
+use pgoutbox_config::{FormerColumns, TableConfig};
+use pgoutbox_outbox::{ColumnHold, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::advice::{PARKED_SKIP, RECOVER, RESEND};
+use pgoutbox_primitives::failure::Failure;
+
 use super::replacement::Replacement;
 use super::used::{Purpose, UsedName};
-use crate::config::{FormerColumns, TableConfig};
-use crate::outbox::{ColumnHold, INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::advice::{PARKED_SKIP, RECOVER, RESEND};
-use crate::primitives::failure::Failure;
 
 const CHANGED_KEY_WARNING: &str = " (events whose key has changed are not kept in order)";
 const NULL_KEY_WARNING: &str = " (events with a NULL key are not kept in order)";

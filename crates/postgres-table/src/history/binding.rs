@@ -12,13 +12,14 @@ mod table_rows;
 
 use std::sync::Arc;
 
+use pgoutbox_config::{PostgresConfig, TableConfig};
+use pgoutbox_outbox::{Binding, Column, ColumnBindings, Role, Shape};
+use pgoutbox_primitives::failure::Failure;
+
 pub use self::table_rows::EventColumn;
 use super::advice::{self, ColumnProblem};
 use super::used::{DETECTED_COLUMNS, Purpose, UsedName, used_names};
 use super::{ColumnHistory, CurrentColumns, numbering};
-use crate::config::{PostgresConfig, TableConfig};
-use crate::outbox::{Binding, Column, ColumnBindings, Role, Shape};
-use crate::primitives::failure::Failure;
 
 /// Relates one table's configuration to its current and earlier columns.
 #[derive(Debug)]
@@ -80,7 +81,7 @@ impl<'a> NumberedRow<'a> {
 }
 
 impl ColumnResolver {
-    pub(in crate::postgres::table) fn new(
+    pub(crate) fn new(
         source: &PostgresConfig,
         config: TableConfig,
         current: CurrentColumns,

@@ -11,7 +11,7 @@
 //! `DROP COLUMN` waits for all writers, so only newer rows are left after that point. If
 //! `caught_up_xid` is 0, as in a resend, every such replacement is open.
 
-use crate::outbox::{Tuple, Value};
+use pgoutbox_outbox::{Tuple, Value};
 
 /// A vital column that has replaced an earlier one. It has no `null` entry in `former_columns`, so
 /// a blank in it can make a row wait.

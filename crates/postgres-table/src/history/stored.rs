@@ -4,13 +4,13 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::{TableName, literal, text_array};
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::{ColumnHistory, CurrentColumns};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{TableName, literal, text_array};
-use crate::primitives::failure::Failure;
 
 /// A condition that a state row is not a copy. The relay's main row (`head`) must have this
 /// server's system identifier, and its column `home` must still equal the OID of `pgoutbox.relay`,
@@ -22,7 +22,7 @@ EXISTS (SELECT FROM pgoutbox.relay AS head, pg_control_system() AS server
 
 /// The stored histories that may belong to some tables.
 #[derive(Default)]
-pub(in crate::postgres::table) struct StoredHistories {
+pub(crate) struct StoredHistories {
     histories: Vec<StoredHistory>,
     /// The position in `histories` of each one that was written in this database.
     by_oid: HashMap<u32, usize>,
@@ -43,7 +43,7 @@ struct StoredHistory {
 impl StoredHistories {
     /// Reads the histories that are stored under these OIDs or table names. The role must be able
     /// to read `pgoutbox.relay`.
-    pub(in crate::postgres::table) async fn read(
+    pub(crate) async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
         tables: &[(u32, &TableName)],
@@ -86,7 +86,7 @@ impl StoredHistories {
 
     /// Returns the history of a table. A table that was restored, or has replaced another, has no
     /// history under its OID, and takes over the one that is stored under its name.
-    pub(in crate::postgres::table) fn find(
+    pub(crate) fn find(
         &self,
         oid: u32,
         name: &TableName,

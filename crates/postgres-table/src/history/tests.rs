@@ -11,13 +11,13 @@ mod true_values;
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_outbox::{Column, ColumnHold, Role, RoleSource, Tuple, Value, types};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::{ColumnHistory, ColumnResolver, CurrentColumns};
-use crate::config::{Config, PostgresConfig};
-use crate::outbox::{Column, ColumnHold, Role, RoleSource, Tuple, Value, types};
 
 const FIELDS: [&str; 4] = ["id", "order_id", "payload", "tenant"];
 /// The value of a column to which the application writes no field.

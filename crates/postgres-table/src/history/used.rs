@@ -1,8 +1,9 @@
 //! Lists the column names that the configuration refers to for one table, explicitly or by default.
 
+use pgoutbox_config::{ColumnConfig, RouteConfig, TableConfig, TemplateText};
+use pgoutbox_outbox::Role;
+
 use super::{ColumnHistory, CurrentColumns};
-use crate::config::{ColumnConfig, RouteConfig, TableConfig, TemplateText};
-use crate::outbox::Role;
 
 /// The columns that the relay detects by name: the creation time and the default status column.
 pub(super) const DETECTED_COLUMNS: [&str; 2] = ["created_at", "processed_at"];

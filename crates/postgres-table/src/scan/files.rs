@@ -1,12 +1,13 @@
 //! Lists the files in which a table stores its rows: its own, and one per partition or inheritance
 //! child.
 
+use pgoutbox_postgres_client::{SqlSession, is_persistent};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::postgres::client::{SqlSession, is_persistent};
-use crate::postgres::table::Table;
-use crate::postgres::table::sql::Condition;
-use crate::primitives::failure::Failure;
+use crate::Table;
+use crate::sql::Condition;
 
 /// The code of the failure when a table's rows moved during a scan.
 pub const REWRITTEN: &str = "rewritten";
@@ -46,6 +47,7 @@ pub struct FileVersion(u32, u64, u64);
 
 impl TableFile {
     /// Reads the files of the table with the OID `root`, which is `table` or one of its partitions.
+    #[boxed]
     pub async fn all(session: &SqlSession, table: &Table, root: u32) -> Result<Vec<Self>, Failure> {
         session.read(&format!("reading the size of `{}`", table.name), FILES, &[&root]).await
     }

@@ -16,23 +16,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::{Settings, SqlSession, connect};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_source::poll::is_table_specific;
+use pgoutbox_postgres_state::{Source, State};
+use pgoutbox_postgres_store::parked::{CopyFilter, CopyRemoval, EpochClaim};
+use pgoutbox_postgres_store::{RelayView, StateOwner};
+use pgoutbox_postgres_table::page::CHANGED;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
-
-use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::poll::is_table_specific;
-use crate::postgres::state::{Source, State};
-use crate::postgres::store::parked::{CopyFilter, CopyRemoval, EpochClaim};
-use crate::postgres::store::{RelayView, StateOwner};
-use crate::postgres::table::page::CHANGED;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
 
 const RECHECK_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };

@@ -7,14 +7,15 @@
 //! - The relay *adopts* a slot that another client has created.
 //! - The relay takes over from a printing trial.
 
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{self, Settings};
-use crate::postgres::preflight::{Decision, Preflight};
-use crate::postgres::state::Deployment;
-use crate::postgres::store::deployment::rows_passed_by_trial;
-use crate::postgres::store::{RelayView, SkipNotice, SkippedRows};
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{self as client, Settings};
+use pgoutbox_postgres_state::Deployment;
+use pgoutbox_postgres_store::deployment::rows_passed_by_trial;
+use pgoutbox_postgres_store::{RelayView, SkipNotice, SkippedRows};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+
+use crate::preflight::{Decision, Preflight};
 
 const APPLICATION_NAME: &str = "pgoutbox check";
 

@@ -1,14 +1,14 @@
 //! Records how a session failed. The backend uses this to decide whether a retry can succeed, and
 //! whether a failover has lost transactions that were already read.
 
-use crate::outbox::Position;
-use crate::postgres::client::Settings;
-use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::replication::{Connection, Identity};
-use crate::postgres::source::wal::EndedSession;
-use crate::postgres::state::StreamPosition;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_replication::slot::SlotInfo;
+use pgoutbox_postgres_replication::{Connection, Identity};
+use pgoutbox_postgres_source::wal::EndedSession;
+use pgoutbox_postgres_state::StreamPosition;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 
 /// A session whose source has failed.
 #[derive(Clone, Debug)]

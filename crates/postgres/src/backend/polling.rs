@@ -6,24 +6,24 @@
 
 use std::sync::Arc;
 
-use tracing::{error, info, warn};
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::{self as client, Settings, SqlSession};
+use pgoutbox_postgres_replication::Connection;
+use pgoutbox_postgres_replication::slot::{self, SlotInfo};
+use pgoutbox_postgres_source::poll::{PollingSetup, TableSource};
+use pgoutbox_postgres_source::progress::backfill_start;
+use pgoutbox_postgres_state::SessionAction;
+use pgoutbox_postgres_store::StateOwner;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{error, info, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::backend::{OpenContext, Opened, Stream};
+use pgoutbox_routing::Router;
 
 use super::Postgres;
 use super::source::PostgresSource;
 use super::take::Takeover;
-use crate::config::{PostgresConfig, SourceMode};
-use crate::outbox::Position;
-use crate::postgres::client::{self, Settings, SqlSession};
-use crate::postgres::replication::Connection;
-use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::source::poll::{PollingSetup, TableSource};
-use crate::postgres::source::progress::backfill_start;
-use crate::postgres::state::SessionAction;
-use crate::postgres::store::StateOwner;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::relay::backend::{OpenContext, Opened, Stream};
-use crate::routing::Router;
 
 impl Postgres {
     /// Takes over the stored state, and starts the poller and the store's workers.

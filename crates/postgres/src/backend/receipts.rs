@@ -5,19 +5,18 @@
 //! In that state, `registry.receipts` is the period in which the relay has stored receipts, or
 //! `None` while no row needs a receipt.
 
-use tracing::{info, warn};
-
-use crate::config::{Config, Origin, PostgresConfig, SinkConfig};
-use crate::postgres::client::{self, Settings, SqlSession, functions};
-use crate::postgres::state::{LossCause, ReceiptLoss, Source};
-use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
-use crate::postgres::store::receipts::{
+use pgoutbox_config::{Config, Origin, PostgresConfig, SinkConfig};
+use pgoutbox_postgres_client::{self as client, Settings, SqlSession, functions};
+use pgoutbox_postgres_state::{LossCause, ReceiptLoss, Source};
+use pgoutbox_postgres_store::receipts::schema::{self, ReceiptAccess};
+use pgoutbox_postgres_store::receipts::{
     self, CopiedRows, DiscardedReceipts, FailingSince, OffsetScan, ReceiptWriter,
 };
-use crate::postgres::store::{RelayView, StateOwner};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::ReceiptBatch;
+use pgoutbox_postgres_store::{RelayView, StateOwner};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::receipt::ReceiptBatch;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionReceipts {

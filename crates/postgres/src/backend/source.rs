@@ -4,15 +4,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::CANNOT_CONNECT_NOW;
+use pgoutbox_postgres_source::poll::TableSource;
+use pgoutbox_postgres_source::preview::Preview;
+use pgoutbox_postgres_source::wal::{EndedSession, Wal};
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::source::{Health, Source};
+
 use super::comparison::UncomparedTables;
-use crate::outbox::Position;
-use crate::postgres::client::CANNOT_CONNECT_NOW;
-use crate::postgres::source::poll::TableSource;
-use crate::postgres::source::preview::Preview;
-use crate::postgres::source::wal::{EndedSession, Wal};
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::relay::source::{Health, Source};
 
 /// The event source of one session.
 ///

@@ -7,22 +7,21 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::{self as client, Settings, SqlSession, renew_after};
+use pgoutbox_postgres_replication::sender_timeout;
+use pgoutbox_postgres_replication::slot::{self, Holder as SlotHolder};
+use pgoutbox_postgres_store::lease;
+use pgoutbox_postgres_store::shards::members::{Member, Members};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::show_duration;
+use pgoutbox_relay::backend::OpenContext;
+use pgoutbox_relay::instances::InstanceChannel;
+use pgoutbox_relay::ownership::Holder;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
-
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{self, Settings, SqlSession, renew_after};
-use crate::postgres::replication::sender_timeout;
-use crate::postgres::replication::slot::{self, Holder as SlotHolder};
-use crate::postgres::store::lease;
-use crate::postgres::store::shards::members::{Member, Members};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::show_duration;
-use crate::relay::backend::OpenContext;
-use crate::relay::instances::InstanceChannel;
-use crate::relay::ownership::Holder;
 
 /// How often a standby checks whether it can take over. No events flow between the holder's exit
 /// and the next check.

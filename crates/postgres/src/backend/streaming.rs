@@ -12,35 +12,35 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, PostgresConfig, TrialSource};
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::{self as client, SqlSession};
+use pgoutbox_postgres_replication::walsender::can_stream_large_transactions;
+use pgoutbox_postgres_replication::{Identity, slot};
+use pgoutbox_postgres_source::budget::SlotBudget;
+use pgoutbox_postgres_source::poll::RowMarker;
+use pgoutbox_postgres_source::progress::{BackfillOverlap, Protocol, WalSnapshot};
+use pgoutbox_postgres_source::wal::{Subscription, Wal, read_snapshot};
+use pgoutbox_postgres_state::{Checkpoint, SessionAction, StreamStart};
+use pgoutbox_postgres_store::{self as store, RelayView, shards};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::advice::CHECK;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{debug, info, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::backend::{OpenContext, Opened, Storage, Stream};
+use pgoutbox_relay::status::journal::{Journal, Tone};
+use pgoutbox_report::finding::Level;
+use pgoutbox_report::parked::NO_SLOT_FIX;
 use tokio::task::spawn_blocking;
-use tracing::{debug, info, warn};
 
 use super::Postgres;
 use super::lost::FailedSession;
 use super::source::PostgresSource;
 use super::standby::SLOT_ACTIVE;
 use super::take::Takeover;
-use crate::config::{Config, PostgresConfig, TrialSource};
-use crate::outbox::Position;
-use crate::postgres::client::{self, SqlSession};
-use crate::postgres::preflight::finish_slot::{require_no_messages, unfinished_slot_failure};
-use crate::postgres::preflight::{Preflight, login};
-use crate::postgres::replication::walsender::can_stream_large_transactions;
-use crate::postgres::replication::{Identity, slot};
-use crate::postgres::source::budget::SlotBudget;
-use crate::postgres::source::poll::RowMarker;
-use crate::postgres::source::progress::{BackfillOverlap, Protocol, WalSnapshot};
-use crate::postgres::source::wal::{Subscription, Wal, read_snapshot};
-use crate::postgres::state::{Checkpoint, SessionAction, StreamStart};
-use crate::postgres::store::{self, RelayView, shards};
-use crate::postgres::table::Catalog;
-use crate::primitives::advice::CHECK;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::relay::backend::{OpenContext, Opened, Storage, Stream};
-use crate::relay::status::journal::{Journal, Tone};
-use crate::report::finding::Level;
-use crate::report::parked::NO_SLOT_FIX;
+use crate::preflight::finish_slot::{require_no_messages, unfinished_slot_failure};
+use crate::preflight::{Preflight, login};
 
 const SERVER_VERSION_SQL: &str = "SELECT current_setting('server_version_num')::integer";
 

@@ -13,31 +13,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tracing::{error, info, warn};
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_client::{SqlSession, functions};
+use pgoutbox_postgres_replication::Identity;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_source::progress::next_session;
+use pgoutbox_postgres_state::{SessionAction, Source, StreamStart};
+use pgoutbox_postgres_store::lease::{self, LEASE_DURATION};
+use pgoutbox_postgres_store::relay_row::salt;
+use pgoutbox_postgres_store::{
+    RelayView, StateOwner, StateTransaction, TableGap, deployment, parked,
+};
+use pgoutbox_postgres_table::{Catalog, ServerRun, TableStatistics};
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{error, info, warn};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::backend::OpenContext;
+use pgoutbox_relay::ownership::Holder;
+use pgoutbox_relay::status::journal::Tone;
+use pgoutbox_relay::store::SessionStart;
 
 use super::Postgres;
 use super::comparison::{UncomparedTables, delete_sent_fallbacks};
-use crate::config::PostgresConfig;
-use crate::outbox::Position;
-use crate::postgres::client::{SqlSession, functions};
-use crate::postgres::replication::Identity;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::progress::next_session;
-use crate::postgres::state::{SessionAction, Source, StreamStart};
-use crate::postgres::store::lease::{self, LEASE_DURATION};
-use crate::postgres::store::relay_row::salt;
-use crate::postgres::store::{
-    RelayView, StateOwner, StateTransaction, TableGap, deployment, parked,
-};
-use crate::postgres::table::{Catalog, ServerRun, TableStatistics};
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::backend::OpenContext;
-use crate::relay::ownership::Holder;
-use crate::relay::status::journal::Tone;
-use crate::relay::store::SessionStart;
 
 /// The end of the overlap while the tables are still being read. The next streaming session
 /// replaces it with the end of the WAL.

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::primitives::lsn::Lsn;
+use pgoutbox_primitives::lsn::Lsn;
 
 /// The most samples that are kept. Older samples are thinned out, so that even an age of months is
 /// accurate to a few percent.

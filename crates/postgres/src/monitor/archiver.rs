@@ -1,9 +1,8 @@
 //! Determines how far the server has archived its WAL. The monitor needs that for its forecast,
 //! because unarchived WAL cannot be recycled and can fill the volume.
 
+use pgoutbox_primitives::lsn::Lsn;
 use serde::Deserialize;
-
-use crate::primitives::lsn::Lsn;
 
 /// A healthy archiver has at most the current segment and the one before it left to archive.
 const MAX_HEALTHY_LAG_SEGMENTS: u64 = 2;

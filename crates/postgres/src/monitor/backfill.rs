@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
+use pgoutbox_primitives::unit::{counted, show_seconds};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-
-use crate::primitives::unit::{counted, show_seconds};
 
 /// The rate is averaged over this many of the monitor's samples. A sample is kept only if the
 /// number of sent rows has grown.

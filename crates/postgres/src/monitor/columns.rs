@@ -7,12 +7,12 @@
 use std::ptr;
 use std::sync::Arc;
 
-use crate::config::{PostgresConfig, TableConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::state::State;
-use crate::postgres::table::{Catalog, ColumnHistory, Table};
-use crate::primitives::failure::Failure;
-use crate::relay::status::state::ReportedFailure;
+use pgoutbox_config::{PostgresConfig, TableConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_table::{Catalog, ColumnHistory, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::status::state::ReportedFailure;
 
 /// How many held tables of one pattern are reported.
 const MAX_HELD_TABLES_PER_PATTERN: usize = 10;

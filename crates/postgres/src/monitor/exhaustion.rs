@@ -9,12 +9,13 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::status::state::{BudgetState, BudgetStatus};
+
 use super::archiver::Archiver;
 use super::forecast::{MAX_FORECAST_SECONDS, WalGrowth};
 use super::look::ServerSample;
 use super::report::{SlotReport, WalHolder};
-use crate::primitives::lsn::Lsn;
-use crate::relay::status::state::{BudgetState, BudgetStatus};
 
 /// How long it is expected to take from the moment at which the lag exceeds the budget until
 /// `restart_lsn` advances.

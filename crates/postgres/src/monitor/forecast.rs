@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::primitives::lsn::Lsn;
+use pgoutbox_primitives::lsn::Lsn;
 
 /// A period that lasts for a number of sampling intervals, but at least for `min_duration`.
 #[derive(Clone, Copy, Debug)]

@@ -8,14 +8,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::RenderRemedy as _;
+use pgoutbox_postgres_client::{HasSqlState as _, SqlSession, SqlState};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::status::state::ReportedOrigin;
+use pgoutbox_report::finding::Remedy;
+
 use super::report::SlotReport;
-use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::state::Source;
-use crate::postgres::store::StoredState;
-use crate::primitives::failure::Failure;
-use crate::relay::status::state::ReportedOrigin;
-use crate::report::finding::Remedy;
 
 /// An SQL expression for the timeout in seconds. It is NULL if the timeout is disabled, or the
 /// server has no such setting.

@@ -1,10 +1,10 @@
 //! Lists the relays' slots that have no reader but still retain WAL, so that `pgoutbox check` can
 //! report them.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
-
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
 
 /// Selects an [`InactiveSlot`] for each relay other than `$1`. Invalidated slots retain no WAL, and
 /// are omitted.
@@ -39,6 +39,7 @@ pub struct InactiveSlot {
 impl InactiveSlot {
     /// Lists the inactive slots of this database other than `excluded_slot`. The one that retains
     /// the most WAL is first.
+    #[boxed]
     pub async fn all_except(
         session: &SqlSession,
         excluded_slot: Option<&String>,

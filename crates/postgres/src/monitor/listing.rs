@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::lsn::Lsn;
 use tokio::time::Instant;
 
 use super::look::{WalFiles, wal_files};
-use crate::postgres::client::SqlSession;
-use crate::primitives::lsn::Lsn;
 
 /// How long to wait after a failed listing, so that the server does not log an error for every
 /// sample.

@@ -9,6 +9,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{self as client, Limits, ManagedServer, Recurring, SqlSession};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::walsender::IS_BUSY_SQL;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio_postgres::Row;
@@ -16,11 +21,6 @@ use tokio_postgres::Row;
 use super::archiver::Archiver;
 use super::idle::IDLE_TIMEOUT_SQL;
 use super::report::SlotReport;
-use crate::postgres::client::{self, Limits, ManagedServer, Recurring, SqlSession};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::walsender::IS_BUSY_SQL;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
 
 const ERROR_CONTEXT: &str = "querying slot status";
 

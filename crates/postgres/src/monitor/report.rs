@@ -5,25 +5,26 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres_client::ManagedServer;
+use pgoutbox_postgres_client::RenderRemedy as _;
+use pgoutbox_postgres_jobs::resend::{IncompleteStatus, OpenResend};
+use pgoutbox_postgres_jobs::schedule::ScheduleStatus;
+use pgoutbox_postgres_replication::standbys::StandbySlot;
+use pgoutbox_postgres_store::TableGap;
+use pgoutbox_postgres_store::receipts::ReceiptStatus;
+use pgoutbox_postgres_store::shards::members::SetStatus;
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{ReportedFailure, ReportedOrigin};
+use pgoutbox_report::finding::Remedy;
+use pgoutbox_report::lag::LagReport;
 use serde::{Deserialize, Serialize};
 
 use super::backfill::BackfillProgress;
 use super::columns::ColumnReport;
 use super::silence::Silence;
-use crate::postgres::client::ManagedServer;
-use crate::postgres::jobs::resend::{IncompleteStatus, OpenResend};
-use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::preflight::danger::Danger;
-use crate::postgres::replication::standbys::StandbySlot;
-use crate::postgres::store::TableGap;
-use crate::postgres::store::receipts::ReceiptStatus;
-use crate::postgres::store::shards::members::SetStatus;
-use crate::primitives::advice::Advice;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{ReportedFailure, ReportedOrigin};
-use crate::report::finding::Remedy;
-use crate::report::lag::LagReport;
+use crate::preflight::danger::Danger;
 
 /// The state of the relay's slot, its tables and the server at the latest sample.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

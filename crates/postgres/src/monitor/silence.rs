@@ -5,10 +5,11 @@
 //! seconds, and cannot be sent meanwhile. The WAL must therefore also have grown since the first
 //! sample with a lag, while the relay made no progress.
 
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{RelayStatus, State};
+
 use super::report::SlotReport;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{RelayStatus, State};
 
 /// A shorter [`Silence`] is never a stall, however often the monitor takes a sample.
 const MIN_STALL_MICROS: i64 = 7_000_000;
@@ -91,7 +92,7 @@ impl RelayProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::monitor::{SlotStatistics, Walsender};
+    use crate::monitor::{SlotStatistics, Walsender};
 
     fn relay_at(received: u64) -> RelayStatus {
         let received = Lsn::new(received).into();

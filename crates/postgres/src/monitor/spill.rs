@@ -3,10 +3,10 @@
 //! There is one file for each subtransaction and WAL segment, so a listing can take seconds. Its
 //! result is cached.
 
+use pgoutbox_postgres_client::SqlSession;
 use tokio::time::Instant;
 
 use super::report::SlotStatistics;
-use crate::postgres::client::SqlSession;
 
 const SPILL_BYTES_SQL: &str = "SELECT coalesce(sum(size), 0)::bigint FROM pg_ls_replslotdir($1::text) WHERE name LIKE '%.spill'";
 

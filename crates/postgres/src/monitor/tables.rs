@@ -6,23 +6,24 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::{Config, PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_jobs::resend::{IncompleteStatus, OpenResend};
+use pgoutbox_postgres_jobs::schedule::ScheduleStatus;
+use pgoutbox_postgres_source::budget::SlotBudget;
+use pgoutbox_postgres_source::poll::{Backlog, BacklogCounter};
+use pgoutbox_postgres_state::{Registry, State};
+use pgoutbox_postgres_store::receipts::{AuditStore, ReceiptStatus};
+use pgoutbox_postgres_store::sample::StoreSample;
+use pgoutbox_postgres_store::{StoredState, TableGap};
+use pgoutbox_postgres_store::{list_gaps, may_have_gaps};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::backfill::{BackfillMeter, BackfillProgress, TableProgress};
 use super::columns::ColumnMonitor;
-use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::SqlSession;
-use crate::postgres::jobs::resend::{IncompleteStatus, OpenResend};
-use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::source::budget::SlotBudget;
-use crate::postgres::source::poll::{Backlog, BacklogCounter};
-use crate::postgres::state::{Registry, State};
-use crate::postgres::store::receipts::{AuditStore, ReceiptStatus};
-use crate::postgres::store::sample::StoreSample;
-use crate::postgres::store::{StoredState, TableGap};
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
 
 /// Counted gaps are cached for this multiple of the time that counting took, which limits the share
 /// of time that is spent counting.
@@ -103,8 +104,7 @@ impl TableMonitor {
 
         // A state that was copied from another database, as by restoring a dump, is not trusted, so
         // its gaps are not counted.
-        let may_have_gaps =
-            stored.is_trusted && stored.current_state().is_some_and(State::may_have_gaps);
+        let may_have_gaps = stored.is_trusted && stored.current_state().is_some_and(may_have_gaps);
         if !may_have_gaps {
             let no_backfills = BTreeMap::new();
             self.backfill = self.backfill_meter.update(no_backfills, Instant::now());
@@ -153,7 +153,7 @@ impl TableMonitor {
         }
         if may_have_gaps && self.cached_gaps.is_none() {
             let began = Instant::now();
-            let gaps = state.gaps(session, source, catalog, role).await;
+            let gaps = list_gaps(&state, session, source, catalog, role).await;
             let registry = Registry::clone(&state.registry);
             let expires_at = began + began.elapsed() * GAP_RECOUNT_INTERVAL_FACTOR;
             self.cached_gaps = Some(CachedGaps { gaps, registry, expires_at });

@@ -8,6 +8,11 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{MonitorConfig, WalVolume};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::ownership::Ownership;
+use pgoutbox_relay::status::state::RelayStatus;
 use postgres_protocol::escape::escape_identifier;
 
 use super::age::{Age, WalAges};
@@ -15,11 +20,6 @@ use super::exhaustion::{ExhaustionForecaster, VolumeUsage};
 use super::look::{ServerSample, WalFiles};
 use super::report::{SlotReport, SlotStatistics, Walsender};
 use super::silence::Silence;
-use crate::config::{MonitorConfig, WalVolume};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::ownership::Ownership;
-use crate::relay::status::state::RelayStatus;
 
 /// The samples cannot tell the age of WAL that was written before the first of them, so that age is
 /// taken from the modification time of its file. `pg_wal` is listed for this purpose at most once

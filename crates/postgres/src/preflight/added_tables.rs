@@ -3,10 +3,11 @@
 //! A relay sends such a table from its first row, and `check` announces that backfill. Plain `init`
 //! would demand a choice about the table's existing rows, whatever it was run for.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_report::finding::Finding;
+
 use super::Preflight;
-use crate::config::PostgresConfig;
-use crate::primitives::advice::INIT;
-use crate::report::finding::Finding;
 
 impl Preflight {
     /// Whether the relay exists, and `init` would add a configured table to its stored state.

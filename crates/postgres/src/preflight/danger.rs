@@ -8,8 +8,10 @@
 
 use std::fmt;
 
-use crate::postgres::client::ManagedServer;
-use crate::report::finding::{Finding, Remedy};
+use pgoutbox_postgres_client::ManagedServer;
+use pgoutbox_postgres_client::RenderRemedy as _;
+use pgoutbox_postgres_client::WithRemedy as _;
+use pgoutbox_report::finding::{Finding, Remedy};
 
 /// A dangerous condition. `subject` and `message` together form a sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]

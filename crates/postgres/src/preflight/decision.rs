@@ -3,13 +3,14 @@
 //! A relay never silently replaces a lost slot or trusts state that was copied from another
 //! database, because either could skip events (docs/internals/guarantees.md, 12 and 13).
 
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::{SqlSession, functions};
-use crate::postgres::state::Source;
-use crate::postgres::store::relay_row::missing;
-use crate::postgres::store::{PendingEvents, RelayView, StoredState, UnprocessedRows};
-use crate::primitives::advice::{INIT, RECOVER, RUN};
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::{SqlSession, functions};
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::relay_row::missing;
+use pgoutbox_postgres_store::{PendingEvents, RelayView, StoredState, UnprocessedRows};
+use pgoutbox_primitives::advice::{INIT, RECOVER, RUN};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 
 #[derive(Clone, Debug)]
 pub enum Decision {
@@ -28,6 +29,7 @@ pub enum Decision {
 
 /// Decides how the relay starts. `view` is its stored state with its tables, or `None` if it has no
 /// state.
+#[boxed]
 pub async fn decide_start(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -41,7 +43,7 @@ pub async fn decide_start(
             SourceMode::Wal => Failure::fixable(format!(
                 "slot `{name}` does not exist and was never created"
             ))
-            .fix(if crate::primitives::advice::is_for_fleet_member() {
+            .fix(if pgoutbox_primitives::advice::is_for_fleet_member() {
                 format!("create it with `{INIT} --url ADMIN`")
             } else {
                 format!("create it with `{INIT} --url ADMIN`, or start with `{RUN} --init`")

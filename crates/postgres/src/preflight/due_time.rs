@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::config::RouteConfig;
-use crate::postgres::table::Table;
-use crate::report::finding::Finding;
+use pgoutbox_config::RouteConfig;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_report::finding::Finding;
 
 /// The usual names of such a column, in lower case and without underscores. A name such as
 /// `next_attempt_at` is left out, because it delays only the retries of a failed delivery.

@@ -6,14 +6,16 @@
 //! those problems anyway. Even if the publication was dropped, the relay can still deliver the
 //! events from before that.
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{self as client, HasSqlState as _, SqlSession, SqlState};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::{publication, slot};
+use pgoutbox_postgres_store::{RelayView, parked};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level};
+
 use super::{Context, login};
-use crate::config::PostgresConfig;
-use crate::postgres::client::{self, HasSqlState as _, SqlSession, SqlState};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::{publication, slot};
-use crate::postgres::store::{RelayView, parked};
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
 
 /// Creates the temporary slot `$2` at the position of the slot `$1`.
 const COPY_SLOT_SQL: &str =
@@ -21,6 +23,7 @@ const COPY_SLOT_SQL: &str =
 
 /// Checks the replication login, the publication and the slot's logical messages, and reports the
 /// first obstacle.
+#[boxed]
 pub async fn check(context: &Context<'_>, view: &RelayView) -> Finding {
     let login_finding =
         Box::pin(login::check_for_finishing_slot(context.config, context.settings)).await;

@@ -3,19 +3,23 @@
 //!
 //! A relay's start does not check this, because it can deliver until that chunk exists.
 
+use pgoutbox_postgres_replication::publication::UncoveredHypertable;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
+
 use super::Context;
-use crate::postgres::replication::publication::UncoveredHypertable;
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 /// Returns an error for each configured hypertable whose future chunks are not published.
+#[boxed]
 pub async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let errors = errors_by_table(context).await?;
     Ok(errors.into_iter().map(|(_, error)| error).collect())
 }
 
 /// Like [`check`], but returns each error with its table.
+#[boxed]
 pub async fn errors_by_table(context: &Context<'_>) -> Result<Vec<(TableName, Finding)>, Failure> {
     let source = &context.config.source;
     let publication = &source.publication;

@@ -5,14 +5,15 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_outbox::{Role, RoleSource, Shape};
+use pgoutbox_postgres_store::RelayView;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_routing::Router;
+
 use super::table::subject;
 use super::{Preflight, is_missing_grant};
-use crate::outbox::{Role, RoleSource, Shape};
-use crate::postgres::store::RelayView;
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
-use crate::routing::Router;
 
 /// Checks that `table` has the columns that the configuration refers to, with suitable types.
 /// `shape` is its layout.

@@ -1,12 +1,11 @@
 //! Refuses a payload column that holds references to large objects. Logical decoding does not
 //! provide their content.
 
+use pgoutbox_outbox::{Role, RoleSource, types};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_report::finding::Finding;
 use postgres_protocol::escape::escape_identifier;
-
-use crate::outbox::{Role, RoleSource, types};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, Table};
-use crate::report::finding::Finding;
 
 /// Returns an error for each outbox table whose payload column has the type `oid`.
 pub fn check_payload_columns(catalog: &Catalog) -> Vec<Finding> {

@@ -4,14 +4,17 @@
 //! A relay needs that login in WAL mode. After a switch to polling, it still needs it to finish its
 //! slot.
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_postgres_client::WithRemedy as _;
+use pgoutbox_postgres_client::{self as client, HasSqlState as _, Limits, Settings, SqlState};
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::{Connection, Identity};
+use pgoutbox_postgres_table::CatalogCache;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_report::finding::{Finding, Level, Remedy};
+
 use super::{Context, adapt_fixes_to_provider};
-use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{self, HasSqlState as _, Limits, Settings, SqlState};
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::{Connection, Identity};
-use crate::postgres::table::CatalogCache;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::report::finding::{Finding, Level, Remedy};
 
 const SUBJECT: &str = "replication connection";
 
@@ -51,12 +54,14 @@ impl Walsenders {
 
 /// Checks that the role may replicate by opening a replication connection. Reading `rolreplication`
 /// would not suffice, because it is not the only way to have that privilege.
+#[boxed]
 pub async fn check_replication_connection(context: &Context<'_>) -> Finding {
     login_finding(context, log_in(context).await)
 }
 
 /// Checks that the relay could stream once its running instance, if any, has stopped. If that
 /// instance leaves no room for another replication connection, the role's privileges decide.
+#[boxed]
 pub async fn check_for_stream(context: &Context<'_>) -> Finding {
     let outcome = log_in(context).await;
     if let Err(failure) = &outcome

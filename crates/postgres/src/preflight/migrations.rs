@@ -4,14 +4,15 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_outbox::Shape;
+use pgoutbox_postgres_client::{HasSqlState as _, SqlState};
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::parked::waiting_shapes;
+use pgoutbox_postgres_table::{Catalog, ColumnHistory};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level};
+
 use super::{COLUMNS_SUBJECT, Context};
-use crate::outbox::Shape;
-use crate::postgres::client::{HasSqlState as _, SqlState};
-use crate::postgres::state::State;
-use crate::postgres::store::parked::waiting_shapes;
-use crate::postgres::table::{Catalog, ColumnHistory};
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
 
 /// Warns of each migration that may affect rows which the relay has not processed yet. If the relay
 /// is past a migration, but a resend of the older rows could still run into a column hold, the

@@ -4,11 +4,13 @@
 //! insert, so the event is sent twice. It makes no difference whether the relay marks the row or
 //! the application's own poller does, so a status column is also recognized by its name.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
+
 use super::Context;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 /// The words with which the name of a status column usually begins, as in `published_at`.
 const STATUS_PREFIXES: &str = "complet delivered dispatched done handled processed published sent";
@@ -52,6 +54,7 @@ pub struct KeyColumn {
 
 /// Returns a warning for each affected table. This applies only to WAL mode: polling does not take
 /// a moved row for a new one.
+#[boxed]
 pub async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     let catalog = context.catalog().await?;

@@ -12,24 +12,27 @@
 
 use std::sync::Arc;
 
+use pgoutbox_postgres_client::{SqlSession, listen};
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_source::poll::WakeupTrigger;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::{StoredState, format};
+use pgoutbox_postgres_table::{Index, StatusColumn, Table, mark_grant_sql};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_routing::Router;
+
 use super::decision::{self, Decision};
 use super::{Context, Preflight, row_order, slot, table};
-use crate::postgres::client::{SqlSession, listen};
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::{StoredState, format};
-use crate::postgres::table::{Index, StatusColumn, Table, mark_grant_sql};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
-use crate::routing::Router;
 
 const MAY_UPDATE_COLUMN_SQL: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";
 
 /// Checks the outbox tables and the stored state, and records in `preflight` whether the relay can
 /// start.
+#[boxed]
 pub async fn check(
     context: &Context<'_>,
     router: &Router,
@@ -226,6 +229,7 @@ async fn check_status_column(
 
 /// Checks that a relay in WAL mode can set its status columns. All findings are warnings, because
 /// the events are delivered even if their rows cannot be marked.
+#[boxed]
 pub async fn check_status_columns(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
@@ -312,6 +316,7 @@ async fn missing_index_warning(
 
 /// Checks the wakeup trigger, if it is installed: that it wakes the relay, and does not break
 /// two-phase commit.
+#[boxed]
 pub async fn check_wakeup_trigger(context: &Context<'_>) -> Vec<Finding> {
     // All shards share one trigger, which is named after their set. For a relay without shards,
     // `set_name` is its slot's name.
@@ -364,6 +369,7 @@ async fn check_notifications(
 
 /// Warns if the trigger is installed on a server that allows two-phase commit. PostgreSQL refuses
 /// to prepare a transaction that has executed NOTIFY.
+#[boxed]
 pub async fn check_two_phase_commit(
     session: &SqlSession,
     trigger: &WakeupTrigger,

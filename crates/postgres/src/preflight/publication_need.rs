@@ -5,12 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+
 use super::Context;
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication;
-use crate::postgres::store::StoredState;
-use crate::primitives::failure::Failure;
 
 /// Whether the role may publish the tables with the OIDs `$2` in the publication `$1`. It must own
 /// all these tables. It must also own the publication or, if that is missing, be able to create it.
@@ -40,6 +42,7 @@ pub enum PublicationNeed {
 impl PublicationNeed {
     /// Compares the publication with the configured tables. If it must change, checks the role's
     /// privileges and looks for other readers.
+    #[boxed]
     pub async fn find(context: &Context<'_>) -> Result<Self, Failure> {
         let Context { config, settings, session, .. } = *context;
         let catalog = context.catalog().await?;

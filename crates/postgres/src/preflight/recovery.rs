@@ -4,18 +4,19 @@
 //! The preflight looks for an *obstacle*: a reason why that is unsafe without an operator. If there
 //! is none, the backend calls [`recover`].
 
-use crate::config::PostgresConfig;
-use crate::postgres::client::{Settings, SqlSession, functions};
-use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::replication::standbys::{StandbySlot, other_primaries};
-use crate::postgres::state::Source;
-use crate::postgres::store::receipts::current_receipt_horizon;
-use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{RelayView, StateTransaction};
-use crate::postgres::table::Table;
-use crate::primitives::advice::Advice;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::{Settings, SqlSession, functions};
+use pgoutbox_postgres_replication::slot::SlotInfo;
+use pgoutbox_postgres_replication::standbys::{StandbySlot, other_primaries};
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::receipts::current_receipt_horizon;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_postgres_store::{RelayView, StateTransaction};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
 
 /// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not
 /// count, because it may have been dropped on purpose.
@@ -73,6 +74,7 @@ pub fn first_table_obstacle(view: &RelayView, role: &str) -> Option<String> {
 
 /// Describes the first obstacle: a second primary, an unfinished reshard or an unsuitable table.
 /// `None` means that the slot can be recovered automatically.
+#[boxed]
 pub async fn obstacle(
     session: &SqlSession,
     settings: &Settings,
@@ -93,6 +95,7 @@ pub async fn obstacle(
 /// Records in the stored state that the relay must backfill its tables and replace the slot.
 /// Returns `false`, and changes nothing, if another instance has already done so or the slot was
 /// dropped meanwhile.
+#[boxed]
 pub async fn recover(
     session: &SqlSession,
     source: &PostgresConfig,

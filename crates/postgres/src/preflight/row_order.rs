@@ -2,10 +2,11 @@
 //! follows the inserts. `init` refuses a new relay for this finding, and an existing one only
 //! warns.
 
+use pgoutbox_postgres_table::{Table, UnorderedSequence};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_report::finding::Finding;
+
 use super::table::subject;
-use crate::postgres::table::{Table, UnorderedSequence};
-use crate::primitives::advice::INIT;
-use crate::report::finding::Finding;
 
 /// Warns if polling may reorder the events of a key, unless the configuration accepts that.
 pub fn check(table: &Table) -> Option<Finding> {

@@ -3,18 +3,21 @@
 //!
 //! Versions are values of `server_version_num`. A finding's class is a [`FailureClass`].
 
-use super::Context;
-use crate::config::{Origin, PostgresConfig, SourceMode};
-use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::preflight::danger::{Danger, list_standbys_by_name, stop_waiting_for_standby};
-use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::replication::walsender::{
+use pgoutbox_config::{Origin, PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::WithRemedy as _;
+use pgoutbox_postgres_client::{Settings, SqlSession};
+use pgoutbox_postgres_replication::slot::{self, SlotInfo};
+use pgoutbox_postgres_replication::walsender::{
     DYNAMIC_WAL_LEVEL_VERSION, can_stream_large_transactions, matching_standby_name,
     parse_identifier_list,
 };
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::report::finding::Finding;
-use crate::report::finding::Remedy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_report::finding::Finding;
+use pgoutbox_report::finding::Remedy;
+
+use super::Context;
+use crate::preflight::danger::{Danger, list_standbys_by_name, stop_waiting_for_standby};
 
 /// The oldest version on which the relay's pgoutput options and catalog queries work.
 const MIN_WORKING_VERSION: i32 = 140_000;
@@ -109,6 +112,7 @@ fn suitability(
 /// Checks that a walsender and a slot are available, how long the server keeps WAL for a stopped
 /// relay, and that the relay and the standby servers do not block each other. `slot` is the relay's
 /// slot, if it exists.
+#[boxed]
 pub async fn check_replication_settings(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
@@ -250,9 +254,10 @@ fn check_standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_postgres_replication::walsender::standby_names;
+    use pgoutbox_report::finding::Level;
+
     use super::*;
-    use crate::postgres::replication::walsender::standby_names;
-    use crate::report::finding::Level;
 
     const PRIMARY: bool = false;
     const STANDBY: bool = true;

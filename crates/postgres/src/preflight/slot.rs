@@ -15,18 +15,20 @@
 //! `Finding::from_failure_with_leading_subject` takes the subject from the start of the failure's
 //! message.
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::slot::{self, PLUGIN, SlotInfo};
+use pgoutbox_postgres_store as store;
+use pgoutbox_postgres_store::relay_row::created_slot;
+use pgoutbox_postgres_store::{RelayView, TableGap, TableState, UnprocessedRows, format};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::finding::Finding;
+
 use super::decision::{self, Decision};
 use super::{Context, Preflight, recovery};
-use crate::config::SourceMode;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
-use crate::postgres::store;
-use crate::postgres::store::relay_row::created_slot;
-use crate::postgres::store::{RelayView, TableGap, TableState, UnprocessedRows, format};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::report::finding::Finding;
 
 const MAY_PARK_SQL: &str = "\
 SELECT bool_and(has_table_privilege('pgoutbox.parked', privilege))
@@ -34,6 +36,7 @@ FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege";
 
 /// Checks the slot `name` and the stored state, and records the results in `preflight`. Its
 /// `decision` stays `None` if the state tables are unusable.
+#[boxed]
 pub async fn check(
     context: &Context<'_>,
     name: &str,
@@ -123,6 +126,7 @@ pub async fn check(
 /// Decides how the relay starts, from the slot `name` and the stored state. Also returns the
 /// failure that prevents the start, if any. `found` and `view` are `None` if the slot or the state
 /// does not exist.
+#[boxed]
 pub async fn decide_start(
     context: &Context<'_>,
     name: &str,

@@ -4,20 +4,21 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig, TableConfig};
+use pgoutbox_outbox::fixed_shape;
+use pgoutbox_postgres_client::{HasSqlState as _, Limits, SqlSession, SqlState};
+use pgoutbox_postgres_replication::publication::{self, Coverage};
+use pgoutbox_postgres_replication::quote::{TableName, qualified};
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_routing::Router;
 use postgres_protocol::escape::escape_identifier;
-use tracing::warn;
 
 use super::{Context, Preflight, isolation};
-use crate::config::{Config, PostgresConfig, TableConfig};
-use crate::outbox::fixed_shape;
-use crate::postgres::client::{HasSqlState as _, Limits, SqlSession, SqlState};
-use crate::postgres::replication::publication::{self, Coverage};
-use crate::postgres::replication::quote::{TableName, qualified};
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
-use crate::routing::Router;
 
 /// Why the preflight runs, which decides how strictly it treats a table's current columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,7 @@ pub enum PreflightPurpose {
 /// Checks every table and then the publication, and records the results in `preflight`. The
 /// publication is skipped if a table's columns do not match the configuration, because the columns
 /// that it must include are then unknown.
+#[boxed]
 pub async fn check(
     context: &Context<'_>,
     router: &Router,
@@ -96,6 +98,7 @@ pub async fn check(
 /// Determines how well the publication covers the configured tables. Fails if a table lacks a
 /// column that the configuration refers to, unless that fault is isolated. `catalog` gives only the
 /// tables' columns, so it may predate a change to the publication.
+#[boxed]
 pub async fn coverage(
     session: &SqlSession,
     config: &Config<PostgresConfig>,

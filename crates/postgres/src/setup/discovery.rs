@@ -2,13 +2,13 @@
 //!
 //! The results serve to propose a configuration from only a URL. All queries are read-only.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::DeploymentKind;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
-
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::state::DeploymentKind;
-use crate::postgres::store::StoredState;
-use crate::primitives::failure::Failure;
 
 const SERVER_SQL: &str = "\
 SELECT current_setting('server_version'), current_setting('wal_level'),
@@ -92,6 +92,7 @@ pub async fn describe_server(session: &SqlSession) -> Result<FoundServer, Failur
 
 /// Returns the tables that are named like an outbox, or have one of `columns` (in lowercase,
 /// without underscores).
+#[boxed]
 pub async fn candidates(
     session: &SqlSession,
     columns: &[&str],
@@ -101,6 +102,7 @@ pub async fn candidates(
 }
 
 /// Returns the tables whose `schema.table` is `name`, whether or not it is quoted.
+#[boxed]
 pub async fn tables_named(session: &SqlSession, name: &str) -> Result<Vec<FoundOutbox>, Failure> {
     session
         .read(
@@ -137,6 +139,7 @@ pub async fn free_slot_name(session: &SqlSession, dbname: &str) -> Result<String
 /// That is [`free_slot_name`], unless an earlier start chose another default name. The free name
 /// changes as other databases create and drop slots, and a relay with a new name would lose its
 /// position.
+#[boxed]
 pub async fn polling_relay_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
     let free = free_slot_name(session, dbname).await?;
     // An error is ignored, because a role that cannot read the stored relays could not resume one

@@ -2,14 +2,14 @@
 //! of handled events, so that the consumer can detect duplicates. `role` is always the consumer's
 //! database role.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::comment;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::statements::with_init_lock;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::comment;
-use crate::primitives::failure::Failure;
 
-const CREATE_INBOX_SQL: &str = include_str!("../../../migrations/0008_inbox.sql");
+const CREATE_INBOX_SQL: &str = include_str!("../../../../migrations/0008_inbox.sql");
 
 /// Tests for the object that [`CREATE_INBOX_SQL`] creates last, so that a partial inbox counts as
 /// missing.

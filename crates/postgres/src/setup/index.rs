@@ -9,17 +9,18 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{
+    CANCELED, LIMIT_EXCEEDED, LOCK_NOT_AVAILABLE, Limits, Settings, SqlSession, connect,
+};
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_table::{Index, Table};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::TRIAL_COMMENT;
-use crate::postgres::client::{
-    CANCELED, LIMIT_EXCEEDED, LOCK_NOT_AVAILABLE, Limits, Settings, SqlSession, connect,
-};
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::table::{Index, Table};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "creating an index";
 const DROP_INVALID_INDEX_FIX: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
@@ -135,6 +136,7 @@ impl IndexBuilder {
     /// Connects, and disables the timeouts unless the connection goes through a pooler. They must
     /// be disabled for the whole SQL session, because a concurrent build cannot run inside a
     /// transaction.
+    #[boxed]
     pub async fn connect(
         settings: &Settings,
         application_name: &str,
@@ -159,6 +161,7 @@ impl IndexBuilder {
 
     /// Builds `index` on `table` and all its partitions or chunks. Returns the OIDs of the tables
     /// that have got an index which must be dropped by its own name.
+    #[boxed]
     pub async fn build(&self, table: &Table, index: &Index) -> Result<Vec<u32>, Failure> {
         if table.is_partitioned {
             self.build_on_partitions(table, index).await?;
@@ -251,6 +254,7 @@ impl IndexBuilder {
 
     /// Sets [`TRIAL_COMMENT`] on the index that [`Self::build`] has just built on the table
     /// `table_oid`, so that `drop` removes it with the trial.
+    #[boxed]
     pub async fn label_as_trial(&self, table_oid: u32, index: &Index) -> Result<(), Failure> {
         let row = self
             .session

@@ -1,17 +1,19 @@
 //! Runs the queries and changes of `pgoutbox init` on a connected server. `admin::init` decides
 //! which of them are needed.
 
+use pgoutbox_config::{Config, PostgresConfig, TableConfig};
+use pgoutbox_postgres_client::{CANCELED, Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store as store;
+use pgoutbox_postgres_table::{Catalog, Progress, Table};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 use tokio_postgres::types::ToSql;
 
 use super::statements::{NOTIFY_FUNCTION_SQL, partition_functions_sql, table_sql, with_init_lock};
-use crate::config::{Config, PostgresConfig, TableConfig};
-use crate::postgres::client::{CANCELED, Limits, SqlSession};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Catalog, Progress, Table};
-use crate::postgres::{preflight, store};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
+use crate::preflight;
 
 /// Returns the current user, and whether the role `$1` may replicate, which is NULL if that role
 /// does not exist.
@@ -105,6 +107,7 @@ pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
 /// `already_affected` lists the tables that had this problem before, and so do not prevent the
 /// change. Each comes with the relations that lack a replica identity: the table itself, or some of
 /// its partitions.
+#[boxed]
 pub async fn change_publication(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -140,6 +143,7 @@ pub async fn grant_if_missing(
 
 /// Counts the rows to backfill, which match the SQL `condition` and the table's row filter. Returns
 /// `None` if the count times out.
+#[boxed]
 pub async fn count_rows(
     session: &SqlSession,
     table: &Table,
@@ -160,6 +164,7 @@ pub async fn count_rows(
 }
 
 /// Returns `false` only if no row of `table` has been committed since `cutoff`.
+#[boxed]
 pub async fn may_have_later_rows(
     session: &SqlSession,
     table: &Table,

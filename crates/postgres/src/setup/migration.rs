@@ -3,14 +3,14 @@
 //! A migration runs in one transaction, as the application's role, in every environment. It
 //! therefore names no role, database, publication or slot, and changes no setting.
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_jobs::schedule::ScheduleTable;
+use pgoutbox_postgres_replication::quote::qualified;
+use pgoutbox_primitives::failure::Failure;
 use postgres_protocol::escape::escape_identifier;
 
 use super::script::{ScriptOptions, index_name};
 use super::statements::table_sql;
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::jobs::schedule::ScheduleTable;
-use crate::postgres::replication::quote::qualified;
-use crate::primitives::failure::Failure;
 
 /// Returns the SQL that creates the outbox tables, their polling indexes, and the *schedule
 /// tables*, in which events wait until they are due. It ends with a comment that gives the `init`

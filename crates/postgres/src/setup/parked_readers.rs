@@ -8,15 +8,15 @@
 //! Row-level security would be no remedy: after a change of role, the rows that it hides would look
 //! like an empty table.
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication::matching_tables_sql;
+use pgoutbox_postgres_replication::quote::{dollar_quote, fill_template, literal, text_array};
+use pgoutbox_postgres_store::{self as store, TableState};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 use serde::Deserialize;
-
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication::matching_tables_sql;
-use crate::postgres::replication::quote::{dollar_quote, fill_template, literal, text_array};
-use crate::postgres::store::{self, TableState};
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 /// Selects a [`Sharing`], or no row if there is no reader.
 const SHARING_SQL: &str = include_str!("parked_readers.sql");
@@ -57,6 +57,7 @@ pub struct Sharing {
 
 impl Sharing {
     /// Finds the readers for the relay that connects as `role`. Returns `None` if there are none.
+    #[boxed]
     pub async fn find(
         session: &SqlSession,
         source: &PostgresConfig,

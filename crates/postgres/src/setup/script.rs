@@ -3,24 +3,24 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{BacklogHandling, Config, PostgresConfig, SourceMode, TableConfig};
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_jobs::retention::PARTITION_DAYS_AHEAD;
+use pgoutbox_postgres_jobs::schedule::ScheduleTable;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::{
+    TableName, comment, dollar_quote, fill_template, literal, qualified, text_array,
+};
+use pgoutbox_postgres_source::poll::WakeupTrigger;
+use pgoutbox_postgres_store::format;
+use pgoutbox_postgres_store::receipts::schema;
+use pgoutbox_postgres_table::mark_grant_sql;
 use postgres_protocol::escape::escape_identifier;
 
 use super::statements::{
     NOTIFY_FUNCTION_SQL, grants, partition_functions_sql, partition_grants, table_sql,
 };
 use super::{parked_readers, subscribers};
-use crate::config::{BacklogHandling, Config, PostgresConfig, SourceMode, TableConfig};
-use crate::postgres::client::Settings;
-use crate::postgres::jobs::retention::PARTITION_DAYS_AHEAD;
-use crate::postgres::jobs::schedule::ScheduleTable;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::{
-    TableName, comment, dollar_quote, fill_template, literal, qualified, text_array,
-};
-use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::format;
-use crate::postgres::store::receipts::schema;
-use crate::postgres::table::mark_grant_sql;
 
 /// Creates the slot and the relay's row in `pgoutbox.relay`. It refuses to do so before the
 /// publication exists, to replace a lost slot, or to skip existing rows. The steps that can fail
@@ -28,10 +28,10 @@ use crate::postgres::table::mark_grant_sql;
 ///
 /// The slot is created by a top-level statement. Inside a PL/pgSQL block, the server fails if it
 /// has to wait for other transactions ("snapshot reference … is not owned by resource owner").
-const CREATE_SLOT_SQL: &str = include_str!("../../../migrations/0004_slot.sql");
+const CREATE_SLOT_SQL: &str = include_str!("../../../../migrations/0004_slot.sql");
 
 /// Creates the row in `pgoutbox.relay` of a polling relay, which has no slot.
-const REGISTER_POLLING_RELAY_SQL: &str = include_str!("../../../migrations/0006_polling.sql");
+const REGISTER_POLLING_RELAY_SQL: &str = include_str!("../../../../migrations/0006_polling.sql");
 
 /// Fails if the polling relay has no row in `pgoutbox.relay`, because its tables have rows.
 const REQUIRE_POLLING_RELAY_SQL: &str = "

@@ -4,23 +4,23 @@
 //! The templates are written for the table `public.outbox`, which is replaced with the configured
 //! name.
 
+use pgoutbox_config::{Config, PostgresConfig, TableConfig};
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_jobs::retention::drop_partition_signature;
+use pgoutbox_postgres_replication::quote::{TableName, fill_template, literal, qualified};
 use postgres_protocol::escape::escape_identifier;
-
-use crate::config::{Config, PostgresConfig, TableConfig};
-use crate::postgres::client::Settings;
-use crate::postgres::jobs::retention::drop_partition_signature;
-use crate::postgres::replication::quote::{TableName, fill_template, literal, qualified};
 
 /// The key of the advisory lock of `init`. It spells `pgoutbox`, so no other application is likely
 /// to use it.
 const INIT_LOCK_KEY: i64 = i64::from_be_bytes(*b"pgoutbox");
 
-const OUTBOX_TABLE_TEMPLATE: &str = include_str!("../../../migrations/0001_outbox.sql");
+const OUTBOX_TABLE_TEMPLATE: &str = include_str!("../../../../migrations/0001_outbox.sql");
 
-const PARTITION_FUNCTIONS_TEMPLATE: &str = include_str!("../../../migrations/0009_partitions.sql");
+const PARTITION_FUNCTIONS_TEMPLATE: &str =
+    include_str!("../../../../migrations/0009_partitions.sql");
 
 /// Creates the trigger function that notifies polling relays of new rows.
-pub const NOTIFY_FUNCTION_SQL: &str = include_str!("../../../migrations/0007_notify.sql");
+pub const NOTIFY_FUNCTION_SQL: &str = include_str!("../../../../migrations/0007_notify.sql");
 
 /// Returns the SQL that creates the outbox table, and its default partition if it is partitioned.
 pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {

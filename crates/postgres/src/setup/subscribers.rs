@@ -4,15 +4,16 @@
 //! A publication `FOR ALL TABLES` includes a table as soon as it exists. A subscriber that lacks
 //! the table stops at its first row, and then replicates none of the application's tables.
 
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::{TableName, dollar_quote, literal, text_array};
-use crate::postgres::store::receipts::schema;
-use crate::postgres::store::{self, TableState, format};
-use crate::postgres::table::Catalog;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::{TableName, dollar_quote, literal, text_array};
+use pgoutbox_postgres_store::receipts::schema;
+use pgoutbox_postgres_store::{self as store, TableState, format};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 
 /// Tests whether the current role lacks the privilege to extend the state tables.
 const LACKS_OWNERSHIP_SQL: &str = "\
@@ -28,6 +29,7 @@ pub struct SubscriberRisk {
 }
 
 /// Returns the risk of creating or extending the state tables, if that is due.
+#[boxed]
 pub async fn state_risk(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -56,6 +58,7 @@ pub async fn state_risk(
 }
 
 /// Returns the risk of creating the configured outbox tables that `catalog` lacks.
+#[boxed]
 pub async fn outbox_risk(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -32,7 +32,7 @@ impl Counters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::primitives::metrics::Metrics;
+    use crate::metrics::Metrics;
 
     fn metrics_of(counters: &Counters, sinks: &[&str]) -> Metrics {
         let shard = None;

@@ -17,8 +17,9 @@ mod bitmap;
 
 use std::collections::VecDeque;
 
+use pgoutbox_outbox::Position;
+
 use self::bitmap::SettledBitmap;
-use crate::outbox::Position;
 
 /// Beyond this many pending positions, every second one is dropped. This bounds the memory while
 /// one event is stuck. Dropping a position is safe, because confirming any later position covers it

@@ -1,6 +1,9 @@
 //! Bundles the state of a session that intake, parking and resend all use. They pass it around as
 //! `cx`.
 
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::sabotage::{self, Fault};
+
 use super::ack::AckTracker;
 use super::interface::Now;
 use super::pipeline::Pipeline;
@@ -8,8 +11,6 @@ use super::recorder::Recorder;
 use super::resend_watch::ResendWatch;
 use super::shutdown::Shutdown;
 use super::unsettled::Unsettled;
-use crate::outbox::Position;
-use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Debug)]
 pub(super) struct Context<'a> {

@@ -4,7 +4,7 @@
 //! are added once, at startup, and outlive a session. The core then calls [`Dispatch::flush`] to
 //! send queued events, and [`Dispatch::collect_updates`] to learn their outcomes.
 //!
-//! This folder adds these terms to [those of the core](crate::relay::core):
+//! This folder adds these terms to [those of the core](crate::core):
 //!
 //! - A *delivery* is an event that is queued for a sink or in flight.
 //! - The sink *closes* a lane while it cannot send there, for example because the topic is blocked.
@@ -43,10 +43,16 @@ mod outgoing;
 use std::slice;
 use std::time::Duration;
 
+use pgoutbox_config::RouteConfig;
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_primitives::span::SpanQueue;
+use pgoutbox_routing::{Router, SinkIndex};
+use pgoutbox_sink::{Mailbox, SessionNews, Sink};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
-use tracing::info;
 
 pub(super) use self::batching::Load;
 use self::lookups::Lookups;
@@ -55,17 +61,11 @@ use self::rate::RateLimiter;
 use self::spans::SinkSpans;
 use super::interface::Now;
 use super::recorder::Recorder;
-use crate::config::RouteConfig;
-use crate::outbox::Position;
-use crate::primitives::metrics::SinkMetrics;
-use crate::primitives::span::SpanQueue;
-use crate::relay::pause::PausedSink;
-use crate::relay::status::board::TrafficBoard;
-use crate::relay::status::journal::Journal;
-use crate::relay::status::state::SinkStatus;
-use crate::relay::store::SessionStart;
-use crate::routing::{Router, SinkIndex};
-use crate::sink::{Mailbox, SessionNews, Sink};
+use crate::pause::PausedSink;
+use crate::status::board::TrafficBoard;
+use crate::status::journal::Journal;
+use crate::status::state::SinkStatus;
+use crate::store::SessionStart;
 
 #[derive(Debug)]
 pub struct Dispatch {

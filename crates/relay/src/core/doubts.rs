@@ -9,9 +9,9 @@ use std::hash::BuildHasher as _;
 use std::ops::RangeInclusive;
 
 use foldhash::fast::FixedState;
+use pgoutbox_outbox::{OutboxEvent, Place};
 
 use super::unsettled::Unsettled;
-use crate::outbox::{OutboxEvent, Place};
 
 /// When this many places are stored individually, they are merged into one range.
 const MAX_EXACT_PLACES: usize = 32 * 1024;

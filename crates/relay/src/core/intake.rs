@@ -15,8 +15,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::{OutboxEvent, Place, Position, Transaction};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{error, info};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::{RouteIndex, Routed, RoutedEvent};
 use tokio::time::Instant;
-use tracing::{error, info};
 
 use super::context::Context;
 use super::lookahead::Lookahead;
@@ -24,14 +30,8 @@ use super::parking::Parker;
 use super::recorder::dropped_by;
 use super::saboteur::Saboteur;
 use super::unsettled::{Origin, Unsettled};
-use crate::outbox::{OutboxEvent, Place, Position, Transaction};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::WindowReservation;
-use crate::relay::source::{Batch, Change};
-use crate::relay::status::journal::SampledOutcome;
-use crate::routing::{RouteIndex, Routed, RoutedEvent};
+use crate::source::{Batch, Change};
+use crate::status::journal::SampledOutcome;
 
 /// A transaction that arrives this long after its commit shows a backlog. The backlog counts as
 /// over when a transaction arrives in time, or when none has arrived for this long.

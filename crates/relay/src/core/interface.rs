@@ -3,16 +3,16 @@
 //! The driver calls `Core::step` with one [`Input`] at a time, and then carries out the
 //! [`Effects`].
 
+use pgoutbox_outbox::Position;
+pub use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
-use crate::outbox::Position;
-pub use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::relay::control::{ParkedAnswer, ParkedRequest};
-use crate::relay::resend::ResendOrder;
-use crate::relay::source::{Batch, Health};
-use crate::relay::status::snapshot::SessionSnapshot;
-use crate::relay::store::{StoreAnswer, StoreJob};
+use crate::control::{ParkedAnswer, ParkedRequest};
+use crate::resend::ResendOrder;
+use crate::source::{Batch, Health};
+use crate::status::snapshot::SessionSnapshot;
+use crate::store::{StoreAnswer, StoreJob};
 
 pub enum Input<'a> {
     /// A sink's mailbox may have updates.

@@ -14,18 +14,18 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::log::debug;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::{Destination, Routed, RoutedEvent, SinkIndex};
+use pgoutbox_sink::Lane;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::context::Context;
 use super::dispatch::SinkDispatcher;
 use super::parking::{Parker, table_wide_key, unroutable_key};
 use super::unsettled::{Origin, Unsettled};
-use crate::outbox::Place;
-use crate::primitives::sabotage;
-use crate::primitives::window::WindowReservation;
-use crate::routing::{Destination, Routed, RoutedEvent, SinkIndex};
-use crate::sink::Lane;
 
 /// Reading pauses while this many probes are outstanding.
 const MAX_OUTSTANDING_PROBES: usize = 64;

@@ -22,9 +22,9 @@
 //!   [requeued](DeliveryQueue::requeue). Their lanes have a fixed limit on events in flight. With a
 //!   limit of one, no later event is in flight when an earlier one fails, so none can overtake it.
 //!   Raising RabbitMQ's `max_unsettled_per_key` above one gives up this guarantee.
-//! - In a [*reset*](crate::sink::SinkUpdate::Reset), the sink's client drops everything in flight,
-//!   for example after losing its connection. Every outstanding delivery is then sent again, in
-//!   order.
+//! - In a [*reset*](pgoutbox_sink::SinkUpdate::Reset), the sink's client drops everything in
+//!   flight, for example after losing its connection. Every outstanding delivery is then sent
+//!   again, in order.
 //!
 //! A lane is *closed* while the sink cannot send there, and in a backoff after a failed delivery.
 //! It is [*held*](holds) while an abandoned request of it may still be processed. It *awaits a
@@ -37,11 +37,11 @@ mod lane;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use foldhash::fast::FixedState;
+use pgoutbox_sink::{DeliveryId, Lane, LaneLimit, Pace};
 use tokio::time::Instant;
 
 use self::holds::Holds;
 use self::lane::LaneState;
-use crate::sink::{DeliveryId, Lane, LaneLimit, Pace};
 
 /// When `DeliveryQueue::deliveries` spans more IDs than this, its oldest delivery moves to
 /// `stragglers`.

@@ -9,9 +9,9 @@
 use std::collections::HashSet;
 
 use foldhash::fast::FixedState;
+use pgoutbox_primitives::sabotage::{self, Fault};
 
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::store::SessionStart;
+use crate::store::SessionStart;
 
 /// Limits the memory of the set. Once it is full, every key counts as repeated, which only causes
 /// duplicates.

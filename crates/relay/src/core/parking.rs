@@ -3,7 +3,7 @@
 //! The core calls the [`Parker`] with the sinks' outcomes and the store's answers, and for a
 //! periodic *sweep*. The parker ensures that no event overtakes a waiting event of its key. This
 //! file decides which events wait and when they are stored. The folder adds these terms to [those
-//! of the core](crate::relay::core):
+//! of the core](crate::core):
 //!
 //! - An operator's *request* asks to retry or skip parked events, or for a *refresh*, which only
 //!   stores the held events and reads a summary of the store. To *reconcile* is to update the
@@ -39,8 +39,12 @@ mod resend_omissions;
 use std::collections::HashSet;
 use std::time::Duration;
 
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::{RoutedEvent, SinkIndex};
 use tokio::time::Instant;
-use tracing::warn;
 
 pub(super) use self::convert::{table_wide_key, unroutable_key};
 use self::outage::OutageState;
@@ -53,14 +57,10 @@ use super::interface::Effects;
 use super::queues::{Flush, GroupId, LoadCapacity, QueueId, Queues};
 use super::resend_outcomes;
 use super::unsettled::{Origin, Unsettled};
-use crate::outbox::{Place, Position};
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::backend::Storage;
-use crate::relay::parked::{ParkedState, ParkedTotals, Refusal};
-use crate::relay::status::journal::SampledOutcome;
-use crate::relay::store::{ParkOutcome, StoreAnswer, StoreJob};
-use crate::routing::{RoutedEvent, SinkIndex};
+use crate::backend::Storage;
+use crate::parked::{ParkedState, ParkedTotals, Refusal};
+use crate::status::journal::SampledOutcome;
+use crate::store::{ParkOutcome, StoreAnswer, StoreJob};
 
 /// A configuration change can make a route drop events that were waiting. That is logged at most
 /// this often.

@@ -5,17 +5,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, OnHalt};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::window::Window;
+use pgoutbox_routing::Router;
+
 use super::dispatch::Dispatch;
 use super::overlap::RepeatedKeys;
 use super::pressure::WalPressure;
-use crate::config::{Config, OnHalt};
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::window::Window;
-use crate::relay::backend::RecurringFailure;
-use crate::relay::parked::ParkedTotals;
-use crate::relay::status::journal::Journal;
-use crate::routing::Router;
+use crate::backend::RecurringFailure;
+use crate::parked::ParkedTotals;
+use crate::status::journal::Journal;
 
 /// The size of [`Pipeline::held_window`] is that of the window divided by this.
 const HELD_WINDOW_DIVISOR: usize = 4;

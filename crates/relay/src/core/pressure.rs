@@ -19,15 +19,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::SinkIndex;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
-use crate::outbox::Position;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::parked::ParkedTotals;
-use crate::relay::source::RetainedLog;
-use crate::relay::status::state::{BudgetState, BudgetStatus};
-use crate::routing::SinkIndex;
+use crate::parked::ParkedTotals;
+use crate::source::RetainedLog;
+use crate::status::state::{BudgetState, BudgetStatus};
 
 /// Pressure begins only after an outage of this length, even if the lag already exceeds the budget.
 /// Most outages end sooner.

@@ -4,7 +4,7 @@
 //! delivered and removed: a crash would otherwise send an old event after a newer one. A held event
 //! can be older than the stored ones, and is then stored too before they are retried.
 //!
-//! This folder adds these terms to [those of the core](crate::relay::core):
+//! This folder adds these terms to [those of the core](crate::core):
 //!
 //! - A *load* is the store job that reads pages, and a *removal* is the one that deletes delivered
 //!   rows. Loaded events share a memory limit, the *capacity*, of which each takes its *cost* in
@@ -87,6 +87,8 @@ pub mod fixture;
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use foldhash::fast::FixedState;
+use pgoutbox_outbox::Place;
+use pgoutbox_routing::{Destination, SinkIndex};
 use tokio::time::Instant;
 
 use self::backoff::{KeyBackoff, ticks};
@@ -110,9 +112,7 @@ pub use self::status::HeldFor;
 use self::table_holds::TableHold;
 pub use self::writes::Flush;
 use self::writes::StoreWrites;
-use crate::outbox::Place;
-use crate::relay::parked::ParkedTotals;
-use crate::routing::{Destination, SinkIndex};
+use crate::parked::ParkedTotals;
 
 #[derive(Debug, Default)]
 pub struct Queues {

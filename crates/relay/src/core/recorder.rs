@@ -10,18 +10,18 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_outbox::{OutboxEvent, Position};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{Destination, RouteIndex, RoutedEvent};
+use pgoutbox_sink::{ClusterIdentity, RecordOffset};
 use tokio::time::Instant;
 
 use super::interface::Now;
-use crate::outbox::{OutboxEvent, Position};
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::receipt::{
+use crate::receipt::{
     Disposition, EventIdentity, FinalOutcome, ReceiptBatch, ReceiptKey, Receipts, Via,
 };
-use crate::relay::store::StoreJob;
-use crate::routing::{Destination, RouteIndex, RoutedEvent};
-use crate::sink::{ClusterIdentity, RecordOffset};
+use crate::store::StoreJob;
 
 /// The longest interval between two writes of receipts. Confirmation waits for these writes, so the
 /// interval also bounds how many delivered events are sent again after a crash, and how long

@@ -4,19 +4,20 @@
 //! *note* the IDs of their live events. It then submits their old events in pages. The module
 //! [`resend_outcomes`] turns what happens to a resent event into its outcome.
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::{Routed, SCHEMA_CODES};
+
 use super::context::Context;
 use super::parking::Parker;
 use super::recorder::dropped_by;
 use super::resend_outcomes;
 use super::unsettled::{Origin, Unsettled};
-use crate::outbox::Place;
-use crate::primitives::failure::Failure;
-use crate::primitives::window::WindowReservation;
-use crate::relay::resend::{
+use crate::resend::{
     FailedAttempt, ResendOrder, ResendOutcome, ResendPage, ResendRejection, ResendResult,
     ResendTicket, ResendUpdate, ResentEvent, WatchRequest, WatchedKeys,
 };
-use crate::routing::{Routed, SCHEMA_CODES};
 
 /// Executes one order, or drops it if the session is about to end.
 pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOrder) {

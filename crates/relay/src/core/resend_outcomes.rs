@@ -5,15 +5,14 @@
 //! to work, so that the resender can tell a failing key from an outage. The attempt's `is_blocked`
 //! is set if the event was never sent, because its key or its destination is blocked.
 
+use pgoutbox_primitives::advice::{PARKED_LIST, RESUME, STATUS};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::{Destination, RouteIndex, SinkIndex};
+
 use super::context::Context;
 use super::parking::Parker;
 use super::unsettled::{Origin, Unsettled};
-use crate::primitives::advice::{PARKED_LIST, RESUME, STATUS};
-use crate::primitives::failure::Failure;
-use crate::relay::resend::{
-    FailedAttempt, ResendOutcome, ResendRejection, ResendResult, ResendTicket,
-};
-use crate::routing::{Destination, RouteIndex, SinkIndex};
+use crate::resend::{FailedAttempt, ResendOutcome, ResendRejection, ResendResult, ResendTicket};
 
 /// Reports a broker's acknowledgement to the resender. For a resent event, that is its outcome. For
 /// a live event, it shows that the destination has a newer event of the key than the resent ones.

@@ -23,16 +23,16 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
+use pgoutbox_outbox::Transaction;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::RoutedEvent;
 use tokio::time::Instant;
 
 use self::log::LiveLog;
 use self::notifier::ResendNotifier;
 use super::unsettled::Unsettled;
-use crate::outbox::Transaction;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::resend::NotedEvent;
-use crate::relay::source::ReadFrom;
-use crate::routing::RoutedEvent;
+use crate::resend::NotedEvent;
+use crate::source::ReadFrom;
 
 /// How many streamed transaction IDs are remembered. They must include every transaction that the
 /// stream has delivered but queries do not see yet. A database connection has at most one of those,

@@ -2,9 +2,8 @@
 //! [sabotage]. Otherwise the core's events pass through unchanged.
 
 use bytes::Bytes;
-
-use crate::primitives::sabotage::{self, Fault};
-use crate::routing::RoutedEvent;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::RoutedEvent;
 
 #[derive(Debug, Default)]
 pub struct Saboteur {

@@ -4,10 +4,10 @@
 //! running ── begin ──▶ draining ── drained, or deadline passed ──▶ ended
 //! ```
 
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::interface::SessionEnd;
-use crate::primitives::failure::Failure;
 
 /// Why a session drains.
 #[derive(Debug)]

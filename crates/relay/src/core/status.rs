@@ -2,23 +2,23 @@
 //! blocked or halted, and the detailed *status* for `/status`. This module only reads the core's
 //! parts.
 
-use tracing::debug;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::debug;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::SinkIndex;
 
 use super::context::Context;
 use super::dispatch::SinkDispatcher;
 use super::parking::Parker;
 use super::queues::HeldFor;
 use super::shutdown::Drain;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::PausedSink;
-use crate::relay::source::Health;
-use crate::relay::status::snapshot::SessionSnapshot;
-use crate::relay::status::state::{
+use crate::pause::PausedSink;
+use crate::source::Health;
+use crate::status::snapshot::SessionSnapshot;
+use crate::status::state::{
     BlockedDestination, Clause, OldestUnsettledEvent, PublicationGap, ReportedFailure, SinkStatus,
     State, StateError,
 };
-use crate::routing::SinkIndex;
 
 /// The reason that is shown for an event while another instance may own the stream.
 const NO_CONTACT_REASON: &str =

@@ -8,9 +8,8 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
 use tokio::time::Instant;
-
-use crate::outbox::Position;
 
 #[derive(Debug)]
 pub(super) struct UnconfirmedAge {

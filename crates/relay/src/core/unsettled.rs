@@ -1,12 +1,13 @@
 //! Defines [`Unsettled`], a routed event that is queued for its sink or in flight. The core's parts
 //! pass it to each other, and its [`Origin`] tells them what to do with its outcome.
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::RoutedEvent;
+
 use super::queues::{QueueId, RetryId};
-use crate::outbox::Place;
-use crate::primitives::window::WindowReservation;
-use crate::relay::parked::Refusal;
-use crate::relay::resend::ResendTicket;
-use crate::routing::RoutedEvent;
+use crate::parked::Refusal;
+use crate::resend::ResendTicket;
 
 #[derive(Debug)]
 pub struct Unsettled {

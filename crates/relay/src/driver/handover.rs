@@ -7,20 +7,20 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use pgoutbox_primitives::log::warn;
 use tokio::time::{Instant, timeout_at};
-use tracing::warn;
 
-use crate::relay::core::Dispatch;
+use crate::core::Dispatch;
 
 /// How long a handover waits for the recall. A stuck client must not keep the stream from a
 /// standby.
 pub(super) const RECALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the clients keep their events while the old stream closes, and again while the next one
 /// opens. They get as long after a lost source.
-pub(in crate::relay) const REOPEN_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const REOPEN_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Recalls all events, and waits for a limited time until no client will transmit any of them.
-pub(in crate::relay) async fn recall_and_wait(dispatch: &mut Dispatch) {
+pub(crate) async fn recall_and_wait(dispatch: &mut Dispatch) {
     dispatch.abort_deliveries();
     let deadline = Instant::now() + RECALL_TIMEOUT;
     for (sink, mailbox) in dispatch.mailboxes() {

@@ -7,27 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::Config;
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::{Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Recall, SinkClient};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handover::{RECALL_TIMEOUT, REOPEN_PATIENCE};
 use super::ticker::MAX_SUSPENSION;
 use super::{Driver, RelayChannels, SessionOutcome};
-use crate::config::Config;
-use crate::outbox::Position;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
-use crate::relay::backend::{Storage, Stream};
-use crate::relay::control::{ParkedRequest, RequestReceiver, RequestSender};
-use crate::relay::core::{Dispatch, Pipeline, TICK_INTERVAL};
-use crate::relay::parked::ParkedFilter;
-use crate::relay::pause::{PauseChannel, Pauses};
-use crate::relay::source::{Health, Source};
-use crate::relay::status::liveness::Liveness;
-use crate::relay::store::{Store, StoreAnswer, StoreContent, StoreJob};
-use crate::relay::{LastingState, StopRequest, StopSignal};
-use crate::routing::RoutedEvent;
-use crate::sink::{Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Recall, SinkClient};
+use crate::backend::{Storage, Stream};
+use crate::control::{ParkedRequest, RequestReceiver, RequestSender};
+use crate::core::{Dispatch, Pipeline, TICK_INTERVAL};
+use crate::parked::ParkedFilter;
+use crate::pause::{PauseChannel, Pauses};
+use crate::source::{Health, Source};
+use crate::status::liveness::Liveness;
+use crate::store::{Store, StoreAnswer, StoreContent, StoreJob};
+use crate::{LastingState, StopRequest, StopSignal};
 
 /// What the relay has made its sink and its source do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

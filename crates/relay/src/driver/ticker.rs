@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
-use crate::relay::core::TICK_INTERVAL;
+use crate::core::TICK_INTERVAL;
 
 /// A suspension lasts at most this long. The tick that ends it is the heartbeat for the liveness
 /// probe, and notices any change that has failed to wake the driver.

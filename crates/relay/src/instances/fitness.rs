@@ -19,11 +19,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::sabotage;
 use tokio::time::Instant;
 
 use super::roster::{FaultId, InstanceEntry};
-use crate::primitives::sabotage;
-use crate::relay::ownership::Ownership;
+use crate::ownership::Ownership;
 
 /// How long a difference between the instances must last before it counts, because they notice the
 /// beginning and the end of a shared outage at different times.
@@ -132,7 +132,7 @@ impl FitnessTracker {
     }
 
     /// Whether this instance is fit although it has faults.
-    pub(in crate::relay) fn shares_outage(&self) -> bool {
+    pub(crate) fn shares_outage(&self) -> bool {
         self.fitness == Fitness::Fit && self.has_faults()
     }
 

@@ -4,13 +4,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
-use tracing::info;
 
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::State;
+use crate::status::state::State;
 
 /// How often an instance that is not active renews its entry, to show that it is alive.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
@@ -41,7 +41,7 @@ pub struct InstanceEntry {
     pub state: InstanceState,
     /// Whether the instance runs the current session.
     pub is_active: bool,
-    /// See [`Config::digest`](crate::config::Config::digest).
+    /// See [`Config::digest`](pgoutbox_config::Config::digest).
     pub config_digest: String,
     /// The digests that identify the faults of the latest sink test, or `None` while the instance
     /// runs no tests.

@@ -3,9 +3,8 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use pgoutbox_config::Secret;
 use ring::digest::{SHA256, digest};
-
-use crate::config::Secret;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredToken {

@@ -5,12 +5,12 @@
 //! those that are stored under an old sink name or ordering key.
 
 use bytes::Bytes;
+use pgoutbox_config::Config;
+use pgoutbox_outbox::{Role, RoleSource};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::{Routed, Router};
 
 use super::{ParkedEvent, ParkedState};
-use crate::config::Config;
-use crate::outbox::{Role, RoleSource};
-use crate::primitives::sabotage::{self, Fault};
-use crate::routing::{Routed, Router};
 
 #[derive(Debug)]
 pub struct Rerouter {

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::FailureScope;
+use pgoutbox_primitives::sabotage;
 use tokio::time::Instant;
 
 use super::FailedAttempt;
-use crate::primitives::failure::FailureScope;
-use crate::primitives::sabotage;
 
 /// If more keys than this are failing, and the destination is not known to work, the failures count
 /// as an outage.

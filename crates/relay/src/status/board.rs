@@ -13,16 +13,16 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::LatencyHistogram;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{Destination, RoutedEvent};
 use tokio::time::Instant;
 
 use super::journal::{
     ActivityEntry, Journal, PathTraffic, RouteTraffic, SampledOutcome, Tone, Traffic,
 };
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::LatencyHistogram;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::qualified_name;
-use crate::routing::{Destination, RoutedEvent};
+use crate::parked::qualified_name;
 
 /// The most destinations that have a row of their own. The others count only in the sink's total.
 const MAX_LISTED_DESTINATIONS: usize = 20;

@@ -19,6 +19,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use pgoutbox_config::RouteConfig;
+use pgoutbox_outbox::OutboxEvent;
+use pgoutbox_primitives::metrics::LatencyHistogram;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::displayed_payload;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -26,11 +31,6 @@ use self::hour::HourHistory;
 pub use self::hour::HourPoint;
 use self::seen::EventSample;
 pub use self::seen::{SampledEvent, SampledOutcome};
-use crate::config::RouteConfig;
-use crate::outbox::OutboxEvent;
-use crate::primitives::metrics::LatencyHistogram;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::displayed_payload;
 
 /// How many of the latest entries the activity log keeps.
 const MAX_ACTIVITY_ENTRIES: usize = 200;

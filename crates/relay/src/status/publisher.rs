@@ -8,14 +8,14 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::sync::watch;
-use tracing::info;
 
 use super::journal::{Journal, Tone};
 use super::state::{LastError, RelayStatus, SinkStatus, State};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::ownership::Ownership;
-use crate::relay::pause::{PAUSED_CODE, PauseChannel, PausedSink};
+use crate::ownership::Ownership;
+use crate::pause::{PAUSED_CODE, PauseChannel, PausedSink};
 
 /// The only writer of a relay's status.
 #[derive(Clone, Debug)]
@@ -213,7 +213,7 @@ fn record_sink_error(before: &[SinkStatus], status: &mut RelayStatus) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::relay::pause::{EndedPause, Pauses};
+    use crate::pause::{EndedPause, Pauses};
 
     #[test]
     fn the_activity_log_says_who_has_replaced_or_ended_a_pause() {

@@ -1,12 +1,13 @@
 //! Carries the part of a relay's status that a running session determines. The core computes a
 //! snapshot on each tick, and the driver copies it into the published [`RelayStatus`].
 
+use pgoutbox_outbox::Position;
+
 use super::state::{
     BudgetState, BudgetStatus, Clause, OldestUnsettledEvent, ParkedStatus, PublicationGap,
     RelayStatus, SinkStatus, State, StateError,
 };
-use crate::outbox::Position;
-use crate::relay::pause::PausedSink;
+use crate::pause::PausedSink;
 
 #[derive(Debug)]
 pub struct SessionSnapshot {

@@ -16,21 +16,20 @@ mod failure;
 mod parked;
 mod merged;
 
-use serde::{Deserialize, Serialize};
-
-use super::journal::Tone;
-use crate::outbox::Position;
-use crate::primitives::advice::{Advice, RESEND, VERIFY};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::ownership::Ownership;
-use crate::relay::parked::{grouping_code, outlasts_outage};
-use crate::relay::pause::{PAUSED_CODE, PausedSink};
-
 pub use budget::{BudgetState, BudgetStatus};
 pub use failure::{Clause, ReportedFailure, ReportedOrigin, StatedFailures, join_fixes};
 pub use merged::{MergedObstacle, describe_unbound_keys, list_routing_keys};
 pub use parked::{ObstacleStatus, ParkedStatus, show_or_skip_fix};
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::advice::{Advice, RESEND, VERIFY};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::journal::Tone;
+use crate::ownership::Ownership;
+use crate::parked::{grouping_code, outlasts_outage};
+use crate::pause::{PAUSED_CODE, PausedSink};
 
 /// How long before an exchange was created again the suggested resend begins. A resend selects
 /// events by when they were written, which is before they were sent.

@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::RouteConfig;
+use pgoutbox_net::registry::{self, RefreshReport};
+use pgoutbox_primitives::log::warn;
+use pgoutbox_schema::Subjects;
 use tokio::task::JoinSet;
-use tracing::{Instrument as _, warn};
+use tracing::Instrument as _;
 
 use super::Relay;
-use crate::config::RouteConfig;
-use crate::net::registry::{self, RefreshReport};
-use crate::relay::status::state::StaleSchemas;
-use crate::schema::Subjects;
+use crate::status::state::StaleSchemas;
 
 impl<B> Relay<B> {
     /// Starts the refresh task, unless no route can be affected by a change in a registry, such as

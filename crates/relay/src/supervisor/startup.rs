@@ -10,20 +10,20 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::Config;
+use pgoutbox_net::registry;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_sink::start::{self, SinkStart, StartMode};
+use pgoutbox_sink::{BrokerWait, Mailbox};
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::Relay;
-use crate::config::Config;
-use crate::net::registry;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::relay::backend::{Backend, Notice};
-use crate::relay::core::{Dispatch, Pipeline};
-use crate::relay::ownership::Ownership;
-use crate::relay::sink_test;
-use crate::relay::status::state::{BlockedDestination, SinkStatus};
-use crate::sink::start::{self, StartMode};
-use crate::sink::{BrokerWait, Mailbox};
+use crate::backend::{Backend, Notice};
+use crate::core::{Dispatch, Pipeline};
+use crate::ownership::Ownership;
+use crate::sink_test;
+use crate::status::state::{BlockedDestination, SinkStatus};
 
 impl<B: Backend> Relay<B> {
     /// Tests the backend, each sink that is not paused, and the schemas before a reload.
@@ -38,10 +38,10 @@ impl<B: Backend> Relay<B> {
         // A test start opens and closes each sink without sending anything. Each sink that fails
         // yields a fault.
         let paused = self.pause_channel.paused_names(&self.config.sinks);
-        let faults = start::test_for_faults(&self.config, &paused).await?;
+        let faults = start::test_for_faults(self.start_sink, &self.config, &paused).await?;
         if !faults.is_empty() {
             let paused = self.pause_channel.paused_names(&running.sinks);
-            let known_faults = start::test_for_faults(running, &paused).await?;
+            let known_faults = start::test_for_faults(self.start_sink, running, &paused).await?;
             for fault in &faults {
                 if !known_faults.iter().any(|known| known.is_same_as(fault)) {
                     return Err(fault.failure.clone());
@@ -190,7 +190,15 @@ impl<B: Backend> Relay<B> {
             let broker_wait = if paused.contains(name) { BrokerWait::Brief } else { broker_wait };
             let mode = StartMode::Deliver(broker_wait);
             let losses = &self.lasting.topic_losses;
-            let sink = start::start(&self.config, index, &mailbox, &metrics, losses, mode).await;
+            let request = SinkStart {
+                config: &self.config,
+                index,
+                mailbox: &mailbox,
+                metrics: &metrics,
+                losses,
+                mode,
+            };
+            let sink = (self.start_sink)(request).await;
             if let Err(failure) = &sink {
                 self.sink_failure = Some(failure.clone());
             }

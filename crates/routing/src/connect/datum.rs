@@ -6,11 +6,11 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use num_bigint::BigInt;
+use pgoutbox_config::Converter;
+use pgoutbox_outbox::time_micros;
 
 use super::java::{format_float, write_string};
 use super::types::{ConnectType, TimeEncoding};
-use crate::config::Converter;
-use crate::outbox::time_micros;
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 

@@ -69,7 +69,7 @@ fn zero_value(kind: &ConnectType) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::connect::datum::Datum;
+    use crate::connect::datum::Datum;
 
     #[test]
     fn only_a_leading_function_call_gives_the_zero_value() {

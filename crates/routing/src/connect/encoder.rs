@@ -5,19 +5,19 @@
 //! templates.
 
 use bytes::Bytes;
+use pgoutbox_config::{Converter, ConvertersConfig, JsonConfig, TemplateText};
+use pgoutbox_outbox::Shape;
 
 use super::field::Field;
 use super::java::write_string;
-use crate::config::{Converter, ConvertersConfig, JsonConfig, TemplateText};
-use crate::outbox::Shape;
-use crate::routing::error::RoutingError;
-use crate::routing::json::require_utf8;
-use crate::routing::row::Row;
-use crate::routing::template::Template;
+use crate::error::RoutingError;
+use crate::json::require_utf8;
+use crate::row::Row;
+use crate::template::Template;
 
 /// Encodes one key, value or header for the rows of one shape.
 #[derive(Debug)]
-pub(in crate::routing) enum Encoder {
+pub(crate) enum Encoder {
     /// No converter is configured, so the rendered template is sent as it is.
     Plain(Template),
     /// The field or envelope is sent in the converter's format.
@@ -26,7 +26,7 @@ pub(in crate::routing) enum Encoder {
 
 /// The input of a converter. This wrapper only keeps [`FieldTree`] private to the module.
 #[derive(Debug)]
-pub(in crate::routing) struct ConverterInput(FieldTree);
+pub(crate) struct ConverterInput(FieldTree);
 
 /// What a converter encodes: a single field, or a possibly nested object of fields.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Encoder {
     /// Creates the encoder of a key or header from the template `text`. `converter` is the
     /// converter of this part of the message, and `config` has the options that all converters
     /// share, such as how decimals are encoded.
-    pub(in crate::routing) fn bind(
+    pub(crate) fn bind(
         text: &TemplateText,
         converter: Option<Converter>,
         config: &ConvertersConfig,
@@ -58,7 +58,7 @@ impl Encoder {
     /// Creates the encoder of a message value. Returns `None` if no converter is configured for
     /// values, or if the value is an envelope and the converter does not write JSON.
     /// StringConverter has no usable format for an envelope.
-    pub(in crate::routing) fn bind_value(
+    pub(crate) fn bind_value(
         value: &JsonConfig,
         config: &ConvertersConfig,
         shape: &Shape,
@@ -76,7 +76,7 @@ impl Encoder {
     /// If `is_enabled` and the input is a single binary column, makes the encoder send its bytes
     /// unchanged instead of in Base64. `is_enabled` comes from the setting `raw_bytes`, which
     /// imitates Debezium's `BinaryDataConverter`.
-    pub(in crate::routing) fn with_raw_bytes(mut self, is_enabled: bool) -> Self {
+    pub(crate) fn with_raw_bytes(mut self, is_enabled: bool) -> Self {
         if let Self::Converted(converter, ConverterInput(FieldTree::Field(field))) = &mut self
             && is_enabled
             && field.is_bytes()
@@ -89,7 +89,7 @@ impl Encoder {
     }
 
     /// Encodes the key, value or header of `row`. `Ok(None)` stands for null.
-    pub(in crate::routing) fn encode(&self, row: &Row<'_>) -> Result<Option<Bytes>, RoutingError> {
+    pub(crate) fn encode(&self, row: &Row<'_>) -> Result<Option<Bytes>, RoutingError> {
         match self {
             Self::Plain(template) => template.evaluate(row),
             Self::Converted(converter, ConverterInput(FieldTree::Field(field)))

@@ -6,10 +6,10 @@
 //! arrays.
 
 use indexmap::IndexMap;
+use pgoutbox_config::Expansion;
 use serde_json::value::RawValue;
 
 use super::java::{reformat_double_losslessly, write_string};
-use crate::config::Expansion;
 
 /// Limits the nesting of a payload. That bounds the stack, and also the time, because each level
 /// parses its content again.

@@ -3,15 +3,16 @@
 
 use std::borrow::Cow;
 
+use pgoutbox_config::{ConvertersConfig, Expansion, Filter, TemplateText};
+use pgoutbox_outbox::{Declaration, Role, Shape, types};
+
 use super::datum::Datum;
 use super::types::ConnectType;
 use super::{default, expand};
-use crate::config::{ConvertersConfig, Expansion, Filter, TemplateText};
-use crate::outbox::{Declaration, Role, Shape, types};
-use crate::routing::error::RoutingError;
-use crate::routing::json::require_utf8;
-use crate::routing::row::{Row, ValueSource};
-use crate::routing::template::Template;
+use crate::error::RoutingError;
+use crate::json::require_utf8;
+use crate::row::{Row, ValueSource};
+use crate::template::Template;
 
 /// A template with its Kafka Connect type, for the rows of one shape.
 ///

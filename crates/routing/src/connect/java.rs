@@ -5,7 +5,7 @@ use std::fmt::{LowerExp, Write as _};
 
 /// Appends `text` as a JSON string. Like Jackson, it writes `\u` escapes with uppercase digits, and
 /// escapes the characters outside the Basic Multilingual Plane as surrogate pairs.
-pub(in crate::routing) fn write_string(text: &str, into: &mut String) {
+pub(crate) fn write_string(text: &str, into: &mut String) {
     into.push('"');
     for c in text.chars() {
         match c {

@@ -1,9 +1,10 @@
 //! Maps a PostgreSQL column to the Kafka Connect type that Debezium gives it, and writes that
 //! type's schema as JsonConverter does.
 
+use pgoutbox_config::{Decimals, TimePrecision, TypeModes};
+use pgoutbox_outbox::{Declaration, types};
+
 use super::java::write_string;
-use crate::config::{Decimals, TimePrecision, TypeModes};
-use crate::outbox::{Declaration, types};
 
 /// The type that Debezium gives a column in a Kafka Connect schema.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pgoutbox_config::{OnUnmatched, RouteConfig};
+use pgoutbox_outbox::{OutboxEvent, Role, Shape, Transaction};
 
 use super::{Router, resolve_column_names};
-use crate::config::{OnUnmatched, RouteConfig};
-use crate::outbox::{OutboxEvent, Role, Shape, Transaction};
-use crate::routing::error::RoutingError;
-use crate::routing::row::{Row, ValueSource};
-use crate::routing::{Destination, KeyPart, RouteIndex, SinkIndex};
+use crate::error::RoutingError;
+use crate::row::{Row, ValueSource};
+use crate::{Destination, KeyPart, RouteIndex, SinkIndex};
 
 /// The result of [`Router::locate`].
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub enum Located {
     Undeliverable,
 }
 
-/// The parts of a [`RoutedEvent`](crate::routing::RoutedEvent) that are needed to find its message
+/// The parts of a [`RoutedEvent`](crate::RoutedEvent) that are needed to find its message
 /// in the broker.
 #[derive(Debug)]
 pub struct MessageLocation {

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use pgoutbox_config::{RouteConfig, SourceConfig};
+use pgoutbox_outbox::{Binding, Column, Declaration, RoleSource, Shape, types};
 
-use crate::config::{RouteConfig, SourceConfig};
-use crate::outbox::{Binding, Column, Declaration, RoleSource, Shape, types};
-use crate::routing::RouteIndex;
-use crate::routing::ordering::KeyExtractor;
-use crate::routing::route::Route;
-use crate::routing::routes::Routes;
-use crate::routing::row::table_name;
+use crate::RouteIndex;
+use crate::ordering::KeyExtractor;
+use crate::route::Route;
+use crate::routes::Routes;
+use crate::row::table_name;
 
 /// The cache may grow to twice the number of plans in use, plus this many, before the next
 /// eviction.
@@ -145,8 +145,9 @@ impl Layout {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::{Config, TableConfig};
+
     use super::*;
-    use crate::config::{Config, TableConfig};
 
     /// Returns the shape of the table `outbox_{table_number}`, with the columns `id`, `payload` and
     /// `extra_column`.

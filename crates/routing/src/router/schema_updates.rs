@@ -5,10 +5,11 @@
 //! event waits for a refresh. The core uses these results to retry the waiting events, and to retry
 //! rejected ones once there is a new version.
 
+use pgoutbox_config::TargetConfig;
+use pgoutbox_schema::Subjects;
+
 use super::Router;
-use crate::config::TargetConfig;
-use crate::routing::SinkIndex;
-use crate::schema::Subjects;
+use crate::SinkIndex;
 
 /// What the refreshes have changed since the previous call of [`Router::take_schema_updates`].
 #[derive(Debug, Default)]

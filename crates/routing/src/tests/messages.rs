@@ -9,8 +9,9 @@
 //! filter `text` embeds a value as a JSON string, `json` embeds it without quotes, and `epoch_ms`
 //! converts a timestamp to Unix milliseconds.
 
+use pgoutbox_outbox::types::{BOOL, FLOAT8, INT8, JSONB, NUMERIC, TIMESTAMPTZ};
+
 use super::*;
-use crate::outbox::types::{BOOL, FLOAT8, INT8, JSONB, NUMERIC, TIMESTAMPTZ};
 
 /// A column's type OID and its value, where `None` is NULL.
 type TypedValue<'a> = (u32, Option<&'a str>);

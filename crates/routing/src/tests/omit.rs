@@ -1,11 +1,11 @@
 //! Tests the route setting `omit`: which bytes it removes, that no form of a message has them, and
 //! which settings are refused.
 
+use pgoutbox_primitives::failure::Failure;
 use proptest::test_runner::RngSeed;
 use serde_json::Value as Json;
 
 use super::*;
-use crate::primitives::failure::Failure;
 
 const CUSTOMER: &str = r#"{"email": "secret", "n": 1.10}"#;
 

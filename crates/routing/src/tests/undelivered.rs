@@ -1,11 +1,12 @@
 //! Tests what the router provides for events that are not delivered: their rejection policy, their
 //! dead letter, and the details that are needed to hold or park them.
 
+use pgoutbox_config::RejectionPolicy;
+use pgoutbox_outbox::{LogicalMessage, LogicalMessages};
+use pgoutbox_primitives::failure::Failure;
+
 use super::*;
-use crate::config::RejectionPolicy;
-use crate::outbox::{LogicalMessage, LogicalMessages};
-use crate::primitives::failure::Failure;
-use crate::routing::DeadLetterCause;
+use crate::DeadLetterCause;
 
 /// One route for each [`RejectionPolicy`]: halt, drop, park (the default) and dead letter.
 ///

@@ -18,7 +18,7 @@ use super::decimal::MAX_PRECISION;
 use super::scalar::Scalar;
 use super::temporal::{DAYS, MICROS, MILLIS, NANOS, Temporal};
 use super::{AvroSchema, AvroType, RecordField, TypeIndex, TypeNames};
-use crate::schema::SchemaTexts;
+use crate::SchemaTexts;
 
 const PRIMITIVES: [&str; 8] =
     ["null", "boolean", "int", "long", "float", "double", "bytes", "string"];

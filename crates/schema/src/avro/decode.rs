@@ -7,7 +7,7 @@ use super::binary::{read_count, read_long};
 use super::encode::MAX_OUTPUT_BYTES;
 use super::scalar::Scalar;
 use super::{AvroSchema, AvroType, TypeIndex};
-use crate::schema::MAX_DEPTH;
+use crate::MAX_DEPTH;
 
 /// Decodes one value of the schema's root type, which must use up all of `data`.
 pub(super) fn decode(schema: &AvroSchema, data: &[u8]) -> Option<String> {

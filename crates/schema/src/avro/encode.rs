@@ -12,7 +12,7 @@ use super::binary::{write_bytes, write_count};
 use super::defaults::Defaults;
 use super::members::{Members, split_array};
 use super::{AvroSchema, AvroType, RecordField, TypeIndex};
-use crate::schema::{MAX_DEPTH, OptionalMembers, Violation};
+use crate::{MAX_DEPTH, OptionalMembers, Violation};
 
 /// The size limit of the output. The fields' default values can make the output much larger than
 /// the payload.

@@ -8,7 +8,7 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::schema::Violation;
+use crate::Violation;
 
 /// The members of an object, as pairs of a unique name and the JSON text of its value.
 ///

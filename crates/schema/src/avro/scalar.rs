@@ -6,6 +6,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pgoutbox_primitives::unit::parse_hex;
 use serde_json::json;
 
 use super::binary::{
@@ -15,8 +16,7 @@ use super::binary::{
 use super::decimal;
 use super::members::unquote;
 use super::temporal::Temporal;
-use crate::primitives::unit::parse_hex;
-use crate::schema::Violation;
+use crate::Violation;
 
 /// The number of digits in `i64::MAX`.
 const MAX_LONG_DIGITS: usize = 19;

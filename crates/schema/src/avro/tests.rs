@@ -115,7 +115,7 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         }
         11 => {
             // The shift keeps the time within about 70 years of 1970.
-            let time = crate::primitives::timestamp::Timestamp::from_micros(long >> 12);
+            let time = pgoutbox_primitives::timestamp::Timestamp::from_micros(long >> 12);
             (
                 logical("long", "timestamp-micros"),
                 json!(time.to_string()),

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::metered::MeteredJson;
 use super::pattern_memory::PatternMemory;
 use super::{JsonSchema, pattern};
-use crate::schema::SchemaTexts;
+use crate::SchemaTexts;
 
 /// The artificial base URL that turns a document's relative name into the absolute URL that the
 /// validator needs.

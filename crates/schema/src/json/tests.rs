@@ -39,7 +39,7 @@ fn a_reference_resolves_only_to_a_listed_document() {
     let file = concat!(
         "file://",
         env!("CARGO_MANIFEST_DIR"),
-        "/src/config/json_schema/pgoutbox.schema.json"
+        "/../config/src/json_schema/pgoutbox.schema.json"
     );
     for url in [file, "http://127.0.0.1:1/a.json", "../a.json"] {
         let error = compile(&[("a", &format!(r#"{{"$ref": "{url}"}}"#))]).unwrap_err();

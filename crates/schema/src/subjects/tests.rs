@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::schema::{Framing, JsonSchema, RejectionCause, Schema, SchemaTexts};
+use crate::{Framing, JsonSchema, RejectionCause, Schema, SchemaTexts};
 
 /// A collection with a single subject ignores the topic.
 const ANY_TOPIC: &str = "";

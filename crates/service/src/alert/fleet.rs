@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pgoutbox_config::FleetConfig;
+use pgoutbox_primitives::timestamp::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::log_transition;
 use super::receiver::{self, AlertOrigin, LatestAlerts};
 use super::rule::{self, Alert};
-use crate::config::FleetConfig;
-use crate::primitives::timestamp::Timestamp;
-use crate::service::fleet_status::FleetProblem;
+use crate::fleet_status::FleetProblem;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FleetAlertKind {
@@ -165,8 +165,9 @@ impl FleetAlerts {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::Severity;
+
     use super::*;
-    use crate::config::Severity;
 
     fn removed(relay: &str) -> FleetCondition {
         let cause = "it was removed".to_owned();

@@ -7,8 +7,9 @@
 //! The rules in `deploy/prometheus` make the same decisions, except that they cannot see why a
 //! relay has halted.
 
-use crate::config::{AlertRule, Severity};
-use crate::service::status::Readings;
+use pgoutbox_config::{AlertRule, Severity};
+
+use crate::status::Readings;
 
 const PUBLICATION_GAP: &str = "PgoutboxPublicationGap";
 const SYNCHRONOUS_WALSENDER: &str = "PgoutboxSynchronousWalsender";

@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, ReceiverConfig, ReceiverKind};
+use pgoutbox_net::http_client::Peer;
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, info, warn};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
-use tracing::{debug, info, warn};
 
 use super::rule::{Alert, Labels, generator_url};
-use crate::config::{Config, ReceiverConfig, ReceiverKind};
-use crate::net::http_client::Peer;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::service::status::{FailingReceiver, Status};
+use crate::status::{FailingReceiver, Status};
 
 /// The latest state of every alert that has fired. Unlike a queue, it does not grow while a
 /// receiver is unavailable. Such a receiver later gets the current states, and misses the
@@ -248,9 +248,10 @@ fn with_member(mut document: Value, name: &str, value: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::ReceiverKind::{Alertmanager, Webhook};
+
     use super::super::rule::tests::{config, firing_alert};
     use super::*;
-    use crate::config::ReceiverKind::{Alertmanager, Webhook};
 
     // `config()` names the relay `orders`, and has the default HTTP address 127.0.0.1:7432. A
     // `firing_alert` is a warning on the metric `window_events`. It starts 1 µs after the

@@ -14,14 +14,14 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use pgoutbox_config::{AlertRule, AlertsConfig, Config, Severity};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::show_duration;
+use pgoutbox_primitives::{host, sabotage};
 use serde::Serialize;
 
 use super::precedence;
-use crate::config::{AlertRule, AlertsConfig, Config, Severity};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::show_duration;
-use crate::primitives::{host, sabotage};
-use crate::service::status::{AlertStatus, Explanation, Moment, Readings};
+use crate::status::{AlertStatus, Explanation, Moment, Readings};
 
 pub(super) type Labels = BTreeMap<String, String>;
 

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_admin::check::run_all;
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_report::finding::Finding;
 use serde::Serialize;
 use tokio::time::timeout;
-
-use crate::admin::check::run_all;
-use crate::config::Config;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::report::finding::Finding;
 
 /// The time limit of a run. A run normally takes a few seconds, and one that hangs must not block
 /// later ones.

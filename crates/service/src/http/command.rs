@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
 use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-
-use crate::config::Config;
-use crate::primitives::failure::Failure;
 
 /// The stack size of a main thread, on which the commands otherwise run.
 const STACK_BYTES: usize = 8 * 1024 * 1024;

@@ -10,13 +10,13 @@ use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode};
+use pgoutbox_primitives::failure::Failure;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use super::operator::{RequestError, error_response, json_response, read_request, status_code_for};
 use super::trace::LOOKUP_TIMEOUT;
 use super::{EndpointState, parked_list, pause, resend};
-use crate::primitives::failure::Failure;
 
 const PAUSE: &str = "/pause";
 const RESUME: &str = "/resume";

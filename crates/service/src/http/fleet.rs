@@ -31,6 +31,9 @@ use std::sync::Arc;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode, Uri};
+use pgoutbox_config::Secret;
+use pgoutbox_primitives::advice::STATUS;
+use pgoutbox_primitives::failure::Failure;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
@@ -44,11 +47,8 @@ use super::{
     Responder, TEXT, accept_connections, assets, log_address, method_not_allowed,
     ok_or_internal_error, response,
 };
-use crate::config::Secret;
-use crate::primitives::advice::STATUS;
-use crate::primitives::failure::Failure;
-use crate::service::certificate::ServerCertificate;
-use crate::service::fleet_status::{FleetHandle, FleetView, MemberView};
+use crate::certificate::ServerCertificate;
+use crate::fleet_status::{FleetHandle, FleetView, MemberView};
 
 /// A running endpoint, which stops when it is dropped.
 #[derive(Debug)]

@@ -1,12 +1,12 @@
 //! Sends an operator's request to the active instance, whether that is this one or another.
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::{ParkedAnswer, ParkedRequest, REQUEST_TIMEOUT};
+use pgoutbox_relay::instances::ACTIVE_ENTRY_TIMEOUT;
+use pgoutbox_relay::ownership::Ownership;
 use tokio::time::{Instant, timeout};
 
-use crate::primitives::failure::Failure;
-use crate::relay::control::{ParkedAnswer, ParkedRequest, REQUEST_TIMEOUT};
-use crate::relay::instances::ACTIVE_ENTRY_TIMEOUT;
-use crate::relay::ownership::Ownership;
-use crate::service::status::Status;
+use crate::status::Status;
 
 /// Forwards `request` if another instance is active and the backend supports forwarding, in which
 /// case `status` has a `forwarder`. Otherwise passes it to this instance's relay, or fails if that

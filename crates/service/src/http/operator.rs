@@ -7,13 +7,13 @@ use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use pgoutbox_config::unquoted_table_name;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 use serde::de::DeserializeOwned;
 
 use super::forward::send_to_active_instance;
 use super::{EndpointState, JSON, response};
-use crate::config::unquoted_table_name;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 
 const PARKED_PATH: &str = "/parked";
 const CHECK_PATH: &str = "/check";

@@ -3,6 +3,12 @@
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Response, StatusCode, Uri};
+use pgoutbox_postgres::monitor::BackfillProgress;
+use pgoutbox_postgres_store::shards::members::SetStatus;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::pause::PausedSink;
+use pgoutbox_relay::status::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
+use pgoutbox_relay::status::state::{MergedObstacle, ObstacleStatus, RelayStatus, SinkStatus};
 use serde::Serialize;
 
 use super::EndpointState;
@@ -10,13 +16,7 @@ use super::checks::CheckReport;
 use super::operator::json_response;
 use super::source_figures::SourceFigures;
 use super::topology::Topology;
-use crate::postgres::monitor::BackfillProgress;
-use crate::postgres::store::shards::members::SetStatus;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::PausedSink;
-use crate::relay::status::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
-use crate::relay::status::state::{MergedObstacle, ObstacleStatus, RelayStatus, SinkStatus};
-use crate::service::status::{
+use crate::status::{
     ActiveStatus, Attention, Audience, FiringAlert, GapSummary, Headline, InstanceStatus,
     MAX_LISTED_GAPS, Problem, RankedGaps, StatusLine, WalUsage, status_lines,
 };

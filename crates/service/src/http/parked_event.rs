@@ -6,16 +6,16 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
+use pgoutbox_admin::parked::ParkedTable;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::truncate_with_ellipsis;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_report::parked::ParkedRow;
 use tokio::time::timeout;
 
 use super::EndpointState;
 use super::operator::{RequestError, error_response, json_response, status_code_for};
 use super::trace::{LOOKUP_TIMEOUT, query_parameter};
-use crate::admin::parked::ParkedTable;
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::truncate_with_ellipsis;
-use crate::relay::control::ParkedRequest;
-use crate::report::parked::ParkedRow;
 
 pub(super) const PATH: &str = "/parked/event";
 

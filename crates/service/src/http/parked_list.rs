@@ -8,6 +8,11 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use pgoutbox_admin::parked::ParkedTable;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::{ParkedRequest, RetryTimes};
+use pgoutbox_report::parked::{EventSelection, ListedEvent, ParkedEventSummary};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -15,12 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::EndpointState;
 use super::command::{for_own_shard, run_command};
 use super::trace::{LOOKUP_TIMEOUT, query_parameter};
-use crate::admin::parked::ParkedTable;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::{ParkedRequest, RetryTimes};
-use crate::report::parked::{EventSelection, ListedEvent, ParkedEventSummary};
-use crate::service::status::Status;
+use crate::status::Status;
 
 const MAX_PAGE_ENTRIES: usize = 100;
 

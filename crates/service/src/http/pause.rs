@@ -5,16 +5,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_admin::pause::{self, PauseChange, PauseRequest, ResumeRequest, SeenPauses};
+use pgoutbox_config::Config;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{MAX_DURATION, at_most, parse_duration};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::command::run_command;
 use super::operator::operator_name;
 use super::trace::LOOKUP_TIMEOUT;
-use crate::admin::pause::{self, PauseChange, PauseRequest, ResumeRequest, SeenPauses};
-use crate::config::Config;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{MAX_DURATION, at_most, parse_duration};
 
 /// Unknown fields are refused, because a misspelled `sink` would select every sink.
 #[derive(Debug, Deserialize)]

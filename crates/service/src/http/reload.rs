@@ -9,10 +9,10 @@ use hyper::body::Bytes;
 use hyper::header::{ALLOW, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
+use pgoutbox_primitives::failure::Failure;
 
 use super::EndpointState;
 use super::operator::{RequestError, error_response, json_response};
-use crate::primitives::failure::Failure;
 
 pub(super) const PATH: &str = "/reload";
 

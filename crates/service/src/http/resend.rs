@@ -11,6 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+#[cfg(feature = "cassandra")]
+use pgoutbox_admin::cassandra::GroupResends;
+use pgoutbox_admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore, is_no_resend};
+use pgoutbox_config::{Config, SourceConfig, unquoted_table_name};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::{ParkedError, ParkedRequest};
+use pgoutbox_report::resend::ResendStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -19,15 +28,7 @@ use super::EndpointState;
 use super::command::run_command;
 use super::operator::operator_name;
 use super::trace::LOOKUP_TIMEOUT;
-#[cfg(feature = "cassandra")]
-use crate::admin::cassandra::GroupResends;
-use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore, is_no_resend};
-use crate::config::{Config, SourceConfig, unquoted_table_name};
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::{ParkedError, ParkedRequest};
-use crate::report::resend::ResendStatus;
-use crate::service::status::{Status, Tone};
+use crate::status::{Status, Tone};
 
 /// The time limit of counting, so that a request that hangs cannot block later ones.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -227,7 +228,7 @@ fn log_action(status: &watch::Receiver<Status>, peer: IpAddr, action: &str) {
 async fn wake_relay(current_status: watch::Receiver<Status>) {
     let status = current_status.borrow().clone();
     if let Err(failure) = status.requests.send_request(ParkedRequest::Resend).await {
-        tracing::debug!(%failure, "the resend waits for the active relay's next check");
+        log::debug!(%failure, "the resend waits for the active relay's next check");
     }
 }
 

@@ -2,12 +2,12 @@
 //! They are compiled into the binary, so that the default `runbook_url`, which is a relative path,
 //! works as a link on a host without internet access.
 
-use crate::config::AlertRule;
+use pgoutbox_config::AlertRule;
 
 /// Pairs the name of each page in `docs` with its text.
 macro_rules! embed_pages {
     ($($name:literal),* $(,)?) => {
-        &[$(($name, include_str!(concat!("../../../docs/", $name, ".md")))),*]
+        &[$(($name, include_str!(concat!("../../../../docs/", $name, ".md")))),*]
     };
 }
 
@@ -66,7 +66,9 @@ mod tests {
 
     #[test]
     fn every_page_of_the_runbooks_is_served() {
-        for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/runbooks")).unwrap() {
+        for entry in
+            fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbooks")).unwrap()
+        {
             let file = entry.unwrap();
             let path = format!("/docs/runbooks/{}", file.file_name().display());
             let text = fs::read_to_string(file.path()).unwrap();
@@ -77,7 +79,9 @@ mod tests {
 
     #[test]
     fn every_page_to_which_a_runbook_links_is_served() {
-        for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/runbooks")).unwrap() {
+        for entry in
+            fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/runbooks")).unwrap()
+        {
             let text = fs::read_to_string(entry.unwrap().path()).unwrap();
             for link in text.split("](../").skip(1) {
                 let page = link.split([')', '#']).next().unwrap();

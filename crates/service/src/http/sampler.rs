@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::journal::HourPoint;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::EndpointState;
 use super::source_figures::SourceFigures;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::journal::HourPoint;
-use crate::service::status::{Audience, Status, StatusSnapshot, confirmed_lag};
+use crate::status::{Audience, Status, StatusSnapshot, confirmed_lag};
 
 /// The alerts are also evaluated at a start and at each reload. Rates would be erratic if that
 /// could end an interval that has only just begun.

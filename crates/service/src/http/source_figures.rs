@@ -1,9 +1,8 @@
 //! Selects the monitor's figures that the web UI shows on its first screen.
 
+use pgoutbox_config::{Config, SourceMode};
+use pgoutbox_postgres::monitor::SlotReport;
 use serde::Serialize;
-
-use crate::config::{Config, SourceMode};
-use crate::postgres::monitor::SlotReport;
 
 /// How many tables with a gap are named.
 const MAX_NAMED_TABLES: usize = 20;

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_relay::control::{ParkedAnswer, ParkedRequest, RequestReceiver, RequestSender};
+use pgoutbox_relay::instances::InstanceChannel;
+use pgoutbox_relay::ownership::Ownership;
+use pgoutbox_relay::status::state::RelayStatus;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::relay::control::{ParkedAnswer, ParkedRequest, RequestReceiver, RequestSender};
-use crate::relay::instances::InstanceChannel;
-use crate::relay::ownership::Ownership;
-use crate::relay::status::state::RelayStatus;
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);

@@ -1,15 +1,15 @@
 //! Describes the configured path of events, from the tables through the routes to the sinks, which
 //! the web UI draws.
 
-use serde::Serialize;
-
-use crate::config::{
+use pgoutbox_config::{
     Condition, Config, MatchConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
     pattern_as_written,
 };
-use crate::relay::parked::qualified_name;
-use crate::routing::Destination;
-use crate::service::status::SourceIdentity;
+use pgoutbox_relay::parked::qualified_name;
+use pgoutbox_routing::Destination;
+use serde::Serialize;
+
+use crate::status::SourceIdentity;
 
 /// How many of a condition's values can be named. A longer list is only counted.
 const MAX_LISTED_VALUES: usize = 3;

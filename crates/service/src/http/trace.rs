@@ -9,15 +9,15 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use percent_encoding::percent_decode_str;
+use pgoutbox_admin::trace::{Trace, TraceSelection, trace};
+use pgoutbox_primitives::advice::TRACE;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::control::ParkedRequest;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::EndpointState;
 use super::forward::send_to_active_instance;
 use super::operator::{RequestError, error_response, json_response, status_code_for};
-use crate::admin::trace::{Trace, TraceSelection, trace};
-use crate::primitives::advice::TRACE;
-use crate::primitives::failure::Failure;
-use crate::relay::control::ParkedRequest;
 
 pub(super) const PATH: &str = "/trace";
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Explanation;
-use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct AlertStatus {

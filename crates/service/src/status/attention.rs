@@ -10,18 +10,18 @@
 
 use std::cmp::Reverse;
 
+use pgoutbox_config::Severity;
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_primitives::advice::RELOAD;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{
+    MergedObstacle, ObstacleStatus, RelayStatus, ReportedFailure, ReportedOrigin, StatedFailures,
+};
+use pgoutbox_routing::Destination;
 use serde::{Deserialize, Serialize};
 
 use super::gaps::{describe_gap, describe_size};
 use super::{ActiveStatus, InstanceStatus, Problem, ProblemKind, RankedGaps, StatusSnapshot, Tone};
-use crate::config::Severity;
-use crate::postgres::monitor::SlotReport;
-use crate::primitives::advice::RELOAD;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{
-    MergedObstacle, ObstacleStatus, RelayStatus, ReportedFailure, ReportedOrigin, StatedFailures,
-};
-use crate::routing::Destination;
 
 /// The maximum number of gaps in the list. Any further gaps are only counted.
 pub const MAX_LISTED_GAPS: usize = 5;

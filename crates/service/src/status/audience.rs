@@ -1,12 +1,13 @@
 //! Decides who is an operator, by the token that a client presents.
 //!
 //! If `http.token` is configured, it is the only valid token. Otherwise there are two. The
-//! [stored one](crate::relay::instances::StoredToken) is for commands, which read it from the
+//! [stored one](pgoutbox_relay::instances::StoredToken) is for commands, which read it from the
 //! database. The process also keeps one in memory, which a trial prints, because it may have no
 //! database to store it in.
 
+use pgoutbox_primitives::advice::STATUS;
+
 use super::Status;
-use crate::primitives::advice::STATUS;
 
 /// Who receives a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

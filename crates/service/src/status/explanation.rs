@@ -2,12 +2,13 @@
 //! such as a growing lag, and comes from the [`MetricDefinition`]. The *cause*, such as an
 //! unreachable broker, and its fix come from the [`Diagnosis`] of the relay's current problems.
 
+use pgoutbox_config::AlertMetric as M;
+use pgoutbox_primitives::advice::{Advice, CHECK};
+use pgoutbox_relay::status::state::{Clause, RelayStatus, ReportedFailure, StatedFailures};
+
 use super::figures::{LatentCauses, MetricDefinition};
 use super::problem::{Diagnosis, Problem, ProblemKind};
 use super::readings::Readings;
-use crate::config::AlertMetric as M;
-use crate::primitives::advice::{Advice, CHECK};
-use crate::relay::status::state::{Clause, RelayStatus, ReportedFailure, StatedFailures};
 
 /// How many items of a list, such as topics or further causes, an alert's text shows.
 pub(super) const MAX_LISTED_ITEMS: usize = 5;

@@ -22,11 +22,12 @@ mod relay;
 mod slot;
 mod tables;
 
+use pgoutbox_config::AlertMetric as M;
+use pgoutbox_relay::status::state::{OldestUnsettledEvent, State};
+use pgoutbox_routing::Destination;
+
 pub(super) use self::relation::{LatentCauses, Relation};
 use super::{Explanation, Readings};
-use crate::config::AlertMetric as M;
-use crate::relay::status::state::{OldestUnsettledEvent, State};
-use crate::routing::Destination;
 
 /// How one alert metric is measured and explained.
 pub(super) struct MetricDefinition {

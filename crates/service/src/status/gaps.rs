@@ -3,13 +3,13 @@
 
 use std::cmp::Reverse;
 
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_postgres_store::TableGap;
+use pgoutbox_primitives::advice::STATUS;
+use pgoutbox_primitives::unit::counted;
 use serde::Serialize;
 
 use super::Tone;
-use crate::postgres::monitor::SlotReport;
-use crate::postgres::store::TableGap;
-use crate::primitives::advice::STATUS;
-use crate::primitives::unit::counted;
 
 /// The monitor stops counting a gap's rows at this number.
 const MAX_COUNTED_ROWS: u64 = 100_000;

@@ -5,17 +5,17 @@
 //! The gauge of an alert metric takes its value from the same [`MetricDefinition`] as the rules.
 //! `one_if` converts a condition to a known value of 1 or 0.
 
+use pgoutbox_config::{AlertMetric, WAL_STATUSES};
+use pgoutbox_postgres::monitor::{SlotReport, SlotStatistics};
+use pgoutbox_postgres_jobs::schedule::ScheduleStatus;
+use pgoutbox_postgres_state::LossCause;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{ParkedStatus, RelayStatus, SinkStatus, State};
 use prometheus::{Error, GaugeVec, Opts};
 
 use super::figures::{Gauge, MetricDefinition, one_if};
 use super::pauses::parked_without_pauses;
 use super::{RankedGaps, Readings};
-use crate::config::{AlertMetric, WAL_STATUSES};
-use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::monitor::{SlotReport, SlotStatistics};
-use crate::postgres::state::LossCause;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{ParkedStatus, RelayStatus, SinkStatus, State};
 
 type Gauges = Vec<Result<GaugeVec, Error>>;
 

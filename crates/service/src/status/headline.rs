@@ -1,13 +1,13 @@
 //! Computes two summaries for the web UI: the relay's condition in one sentence, and how close the
 //! WAL that its slot retains is to a limit.
 
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::journal::Tone;
+use pgoutbox_relay::status::state::State;
 use serde::Serialize;
 
 use super::{Section, StatusSnapshot};
-use crate::postgres::monitor::SlotReport;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::journal::Tone;
-use crate::relay::status::state::State;
 
 /// The most important statement about a relay, which the web UI shows at the top.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -90,8 +90,9 @@ impl WalUsage {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_postgres::monitor::SlotStatistics;
+
     use super::*;
-    use crate::postgres::monitor::SlotStatistics;
 
     #[test]
     fn a_relay_that_has_lost_its_session_is_reconnecting() {

@@ -3,9 +3,10 @@
 //! The events wait in one of two places. Those that the relay has read from the WAL form an
 //! obstacle, and those that it would have to read from the table form a gap.
 
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_relay::status::state::{ObstacleStatus, RelayStatus, ReportedFailure};
+
 use super::RankedGaps;
-use crate::postgres::monitor::SlotReport;
-use crate::relay::status::state::{ObstacleStatus, RelayStatus, ReportedFailure};
 
 /// A table that is under a column hold, and has events that wait for an operator.
 #[derive(Debug)]

@@ -1,12 +1,12 @@
 //! Describes the instances of a relay, and what only the active one knows, so that the status of
 //! any instance shows the whole relay.
 
+use pgoutbox_relay::instances::{InstanceEntry, InstanceState, MadeWay, Roster};
+use pgoutbox_relay::pause::PausedSink;
+use pgoutbox_relay::status::state::{ParkedStatus, State};
 use serde::{Deserialize, Serialize};
 
 use super::{Attention, FiringAlert, Section, StatusSnapshot};
-use crate::relay::instances::{InstanceEntry, InstanceState, MadeWay, Roster};
-use crate::relay::pause::PausedSink;
-use crate::relay::status::state::{ParkedStatus, State};
 
 /// The maximum number of [`Attention`] entries in the active instance's report.
 const MAX_REPORTED_ENTRIES: usize = 10;

@@ -12,23 +12,23 @@ mod parked;
 mod slot;
 mod short;
 
+use pgoutbox_postgres_jobs::resend::OpenResend;
+use pgoutbox_postgres_store::receipts::ReceiptStatus;
+use pgoutbox_postgres_store::shards::members::SetStatus;
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{counted, show_seconds};
+use pgoutbox_relay::status::state::{RelayStatus, SinkStatus, State};
+use pgoutbox_routing::Destination;
+pub use short::{ShortView, short_status_lines};
+pub use slot::slot_summary;
+
 use super::pauses::is_total_outage;
 use super::{
     Attention, Consequence, FiringAlert, MAX_LISTED_GAPS, ProblemKind, RankedGaps, Section,
     StatusLine, StatusSnapshot, Tone,
 };
-use crate::postgres::jobs::resend::OpenResend;
-use crate::postgres::store::receipts::ReceiptStatus;
-use crate::postgres::store::shards::members::SetStatus;
-use crate::primitives::advice::Advice;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_seconds};
-use crate::relay::status::state::{RelayStatus, SinkStatus, State};
-use crate::routing::Destination;
-
-pub use short::{ShortView, short_status_lines};
-pub use slot::slot_summary;
 
 /// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier
 /// status.

@@ -2,8 +2,8 @@
 //! rules can ignore it. The rules about WAL, disk space, the parking limits and halts must not use
 //! this module, because a pause does not make them harmless.
 
-use crate::relay::pause::{PAUSED_CODE, PausedSink};
-use crate::relay::status::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus};
+use pgoutbox_relay::pause::{PAUSED_CODE, PausedSink};
+use pgoutbox_relay::status::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus};
 
 pub(super) fn unpaused_sinks(relay: &RelayStatus) -> impl Iterator<Item = &SinkStatus> {
     relay.sinks.iter().filter(|sink| !relay.is_paused(&sink.name))

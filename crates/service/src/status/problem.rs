@@ -18,15 +18,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pgoutbox_config::{AlertMetric, AlertsConfig, Severity};
+use pgoutbox_primitives::advice::{Advice, CHECK};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{ReportedFailure, StatedFailures};
+use pgoutbox_report::finding::Finding;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::diagnosis::Diagnosis;
 use super::{StatusSnapshot, Tone};
-use crate::config::{AlertMetric, AlertsConfig, Severity};
-use crate::primitives::advice::{Advice, CHECK};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{ReportedFailure, StatedFailures};
-use crate::report::finding::Finding;
 
 /// The category of a problem. Among problems of one severity, an earlier variant ranks higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]

@@ -5,15 +5,15 @@
 
 use std::collections::VecDeque;
 
+use pgoutbox_postgres::monitor::{SlotReport, SlotStatistics};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::metrics::FailureCount;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::RelayStatus;
 use tokio::time::Instant;
 
 use super::pauses::unpaused_events;
 use super::reload::ReloadStatus;
-use crate::postgres::monitor::{SlotReport, SlotStatistics};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::metrics::FailureCount;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::RelayStatus;
 
 /// How long a relay counts as warming up after it first becomes active. After a reload, its
 /// delivery metrics look healthy until a faulty sink has reported its fault again, which happens

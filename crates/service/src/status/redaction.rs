@@ -6,13 +6,14 @@
 //! Only the inputs of a report are redacted. The problems and their wording are derived from the
 //! result, so they cannot bring a text back.
 
-use super::{ActiveStatus, AlertStatus, Attention, Explanation, StatusSnapshot};
-use crate::postgres::monitor::SlotReport;
-use crate::primitives::advice::{CHECK, STATUS};
-use crate::relay::status::state::{
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_primitives::advice::{CHECK, STATUS};
+use pgoutbox_relay::status::state::{
     BlockedDestination, ParkedStatus, RelayStatus, ReportedOrigin, SinkStatus, State,
     StatedFailures,
 };
+
+use super::{ActiveStatus, AlertStatus, Attention, Explanation, StatusSnapshot};
 
 /// Replaces an error.
 const HIDDEN_ERROR: &str = "the error is shown only with the token";

@@ -6,11 +6,10 @@
 
 use std::sync::Arc;
 
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::timestamp::Timestamp;
 
 /// The latest attempt to reload, as the field `reload` of `/status` shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

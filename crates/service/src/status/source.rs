@@ -1,10 +1,9 @@
 //! Identifies a relay's source in `/status`. A command compares this with its own configuration
 //! file, to check that it has reached the right relay.
 
+use pgoutbox_config::{Config, SourceConfig};
+use pgoutbox_postgres_client::Settings;
 use serde::{Deserialize, Serialize};
-
-use crate::config::{Config, SourceConfig};
-use crate::postgres::client::Settings;
 
 /// What a PostgreSQL relay is configured to read. A relay's `name` is not enough, because many keep
 /// the default.

@@ -10,6 +10,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
+use pgoutbox_config::ConfigFile;
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Resource, Rlimit, WaitId, WaitIdOptions, getrlimit, setrlimit, waitid};
 use tokio::sync::mpsc;
@@ -17,8 +18,7 @@ use tokio::sync::mpsc;
 use super::child_log;
 use super::directory::RelayText;
 use super::plan::Revision;
-use crate::config::ConfigFile;
-use crate::service::child_link::{self, ChildOrder, ChildReport};
+use crate::child_link::{self, ChildOrder, ChildReport};
 
 /// There is room for the start and one reload. If more are waiting, another reload adds nothing.
 const MAX_QUEUED_ORDERS: usize = 2;

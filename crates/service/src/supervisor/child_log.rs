@@ -3,11 +3,10 @@
 
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 
+use pgoutbox_primitives::log::error;
+use pgoutbox_primitives::stderr::Stderr;
+use pgoutbox_primitives::terminal::escape;
 use serde_json::{Map, Value};
-use tracing::error;
-
-use crate::primitives::stderr::Stderr;
-use crate::primitives::terminal::escape;
 
 /// A longer line is split, so that a child cannot exhaust its parent's memory.
 const MAX_LINE_BYTES: u64 = 256 * 1024;

@@ -5,19 +5,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
-use tracing::{info, warn};
-
-use super::plan::{DirectoryRefusal, RelayFiles, Revision};
-use crate::config::{
+use pgoutbox_config::{
     Config, ConfigFile, FLEET_FILE, FleetConfig, FleetDirectory, FleetEntry, FleetMember,
     LoadedRelay, Severity, SourceConfig, StreamKey, WatchedFile,
 };
-use crate::primitives::advice::{Advice, CHECK, RELOAD};
-use crate::primitives::failure::Failure;
-use crate::service::fleet_status::FleetProblem;
-use crate::service::process::endpoint_change_failure;
+use pgoutbox_primitives::advice::{Advice, CHECK, RELOAD};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::plan::{DirectoryRefusal, RelayFiles, Revision};
+use crate::fleet_status::FleetProblem;
+use crate::process::endpoint_change_failure;
 
 /// How often to check the secrets that `_fleet.yaml` references for changes.
 const SECRET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -145,8 +145,9 @@ impl FleetFile {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::FailureClass;
+
     use super::*;
-    use crate::primitives::failure::FailureClass;
 
     fn refusal(directory: &Path, running: Option<&FleetConfig>) -> DirectoryRefusal {
         DirectoryScan::read(directory, running).err().unwrap()

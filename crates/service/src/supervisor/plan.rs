@@ -27,15 +27,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::Duration;
 
+use pgoutbox_config::StreamKey;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 pub(super) use self::member::{FileRefusal, MemberSummary, MemberTrouble, Revision};
 use self::member::{MemberGoal, PlannedMember, StateQuestion};
 use self::scans::ScanSchedule;
 pub(super) use self::scans::{DirectoryListing, DirectoryRefusal, RelayFiles};
-use crate::config::StreamKey;
-use crate::primitives::failure::Failure;
-use crate::service::fleet_status::{FleetProblem, ScanStatus};
+use crate::fleet_status::{FleetProblem, ScanStatus};
 
 /// The time between two starts, which keeps the relays from all connecting at the same moment.
 const START_INTERVAL: Duration = Duration::from_millis(50);

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{HeaderMap, Method, StatusCode};
+use pgoutbox_admin::drop::is_copy;
+use pgoutbox_admin::token::read_stored_token;
+use pgoutbox_net::http_client::LoopbackClient;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::debug;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::debug;
 
 use super::directory::RelayText;
-use crate::admin::drop::is_copy;
-use crate::admin::token::read_stored_token;
-use crate::net::http_client::LoopbackClient;
-use crate::primitives::failure::Failure;
 
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);

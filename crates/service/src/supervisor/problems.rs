@@ -3,11 +3,12 @@
 
 use std::path::Path;
 
+use pgoutbox_config::Severity;
+use pgoutbox_primitives::advice::{CHECK, DROP, RELOAD};
+
 use super::plan::{FileRefusal, MemberSummary, MemberTrouble};
-use crate::config::Severity;
-use crate::primitives::advice::{CHECK, DROP, RELOAD};
-use crate::service::alert::{FleetAlertKind, FleetCondition};
-use crate::service::fleet_status::FleetProblem;
+use crate::alert::{FleetAlertKind, FleetCondition};
+use crate::fleet_status::FleetProblem;
 
 pub(super) fn worst(directory: &Path, member: &MemberSummary) -> Option<FleetProblem> {
     member.troubles.first().map(|trouble| describe(directory, &member.name, trouble))
@@ -87,7 +88,7 @@ fn describe(directory: &Path, name: &str, trouble: &MemberTrouble) -> FleetProbl
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::fleet_status::MemberState;
+    use crate::fleet_status::MemberState;
 
     #[test]
     fn each_lasting_trouble_has_an_alert_whose_fix_names_the_relay() {

@@ -9,13 +9,13 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pgoutbox_config::{AmazonConfig, AmazonService};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::{ORIGINAL_TARGET_HEADER, RESENT_HEADER, RouteIndex, RoutedEvent};
+use pgoutbox_sink::request::invalid_header;
 use serde_json::Value;
 
 use super::{Attribute, DataType, poison, valid_text};
-use crate::config::{AmazonConfig, AmazonService};
-use crate::primitives::failure::Failure;
-use crate::routing::{ORIGINAL_TARGET_HEADER, RESENT_HEADER, RouteIndex, RoutedEvent};
-use crate::sink::request::invalid_header;
 
 const MAX_ATTRIBUTES: usize = 10;
 

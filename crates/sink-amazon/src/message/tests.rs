@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pgoutbox_config::{AmazonService, AwsIam};
+use pgoutbox_outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_routing::{ContentKind, Destination, Headers, RouteIndex, SinkIndex};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::config::{AmazonService, AwsIam};
-use crate::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple};
-use crate::primitives::lsn::Lsn;
-use crate::routing::{ContentKind, Destination, Headers, RouteIndex, SinkIndex};
 
 const DEDUPLICATION_ID: &str = "0123";
 
@@ -55,7 +55,7 @@ fn event(value: &[u8], headers: &[(&str, &str)]) -> RoutedEvent {
         headers: Headers { names, values: (0..=u8::MAX).zip(values).collect() },
         event: OutboxEvent {
             shape: Arc::new(shape),
-            tuple: Tuple::from_values([crate::outbox::Value::Null]),
+            tuple: Tuple::from_values([pgoutbox_outbox::Value::Null]),
         },
         transaction: Transaction { xid: 1, commit_lsn: Lsn::new(1), commit_time_micros: 1 },
         ordering_key: None,
@@ -188,12 +188,12 @@ fn a_number_is_sent_as_text_with_its_type() {
     let event = event(b"x", &[("amount:Number", "500")]);
     let messages = [message(&sqs(), &event)];
 
-    let request = crate::sink::amazon::sqs::send_message_batch("url", &messages).unwrap();
+    let request = crate::sqs::send_message_batch("url", &messages).unwrap();
     let request: Value = serde_json::from_slice(&request).unwrap();
     let expected = json!({"amount": {"DataType": "Number", "StringValue": "500"}});
     assert_eq!(request["Entries"][0]["MessageAttributes"], expected);
 
-    let form = crate::sink::amazon::sns::publish_batch("arn", &messages);
+    let form = crate::sns::publish_batch("arn", &messages);
     let form = String::from_utf8_lossy(&form);
     for field in [".Name=amount&", ".DataType=Number&", ".StringValue=500"] {
         assert!(form.contains(field), "{form}");

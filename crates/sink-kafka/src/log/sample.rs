@@ -4,6 +4,9 @@
 
 use std::sync::Arc;
 
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::RecordOffset;
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Message};
@@ -11,11 +14,9 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::{MAX_BATCH_RECORDS, PartitionSpan, TopicLogs, consumer, first_offsets};
-use crate::primitives::failure::Failure;
-use crate::sink::RecordOffset;
-use crate::sink::kafka::admin::QuietContext;
-use crate::sink::kafka::cluster::run_blocking;
-use crate::sink::kafka::{error, fetch};
+use crate::admin::QuietContext;
+use crate::cluster::run_blocking;
+use crate::{error, fetch};
 
 /// Records are passed to the caller in batches. A batch ends with the record that takes it to this
 /// size or beyond.
@@ -82,6 +83,7 @@ impl TopicLogs {
     }
 
     /// Returns the record at this partition and offset, if the topic still has it.
+    #[boxed]
     pub async fn record(
         &self,
         topic: &str,

@@ -4,24 +4,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::FailureClass;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::{ClientState, MonitorAction, TopicMonitor};
-use crate::primitives::failure::FailureClass;
-use crate::sink::kafka::admin::{Replicas, TopicLookup};
-use crate::sink::kafka::block::Until;
-use crate::sink::kafka::error;
-use crate::sink::kafka::health::Replacement;
-use crate::sink::kafka::settings::{TopicSettings, number};
-use crate::sink::kafka::size_settings::SizeSettings;
-use crate::sink::kafka::topic::{LockedTopic, TopicState};
-use crate::sink::kafka::tracker::TopicAvailability;
-use crate::sink::kafka::usage::TopicUsage;
+use crate::admin::{Replicas, TopicLookup};
+use crate::block::Until;
+use crate::error;
+use crate::health::Replacement;
+use crate::settings::{TopicSettings, number};
+use crate::size_settings::SizeSettings;
+use crate::topic::{LockedTopic, TopicState};
+use crate::tracker::TopicAvailability;
+use crate::usage::TopicUsage;
 
 /// How often a topic with a problem is looked up. While no broker answers, this applies to every
 /// topic.
-pub(in crate::sink::kafka) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A new topic becomes known to all brokers within this time, so a missing one is not reported
 /// sooner.
@@ -29,7 +29,7 @@ const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 
 /// What a broker has answered about a topic.
 #[derive(Debug)]
-pub(in crate::sink::kafka) struct TopicAnswer {
+pub(crate) struct TopicAnswer {
     /// The topic's availability when the lookup began. The answer is ignored if the availability
     /// differs now.
     pub availability: TopicAvailability,

@@ -6,19 +6,19 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::{ClientState, MonitorAction, TopicMonitor};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::sink::kafka::admin::ADMIN_TIMEOUT as LOOKUP_TIMEOUT;
-use crate::sink::kafka::block::Until;
-use crate::sink::kafka::error;
-use crate::sink::kafka::pool::ClusterState;
+use crate::admin::ADMIN_TIMEOUT as LOOKUP_TIMEOUT;
+use crate::block::Until;
+use crate::error;
+use crate::pool::ClusterState;
 
 /// A lookup that no broker answered.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::sink::kafka) struct FailedLookup {
+pub(crate) struct FailedLookup {
     pub code: Code,
     /// Whether the lookup was sent through a producer, where a throttling broker would delay it
     /// along with the deliveries.

@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::sabotage;
+use pgoutbox_sink::SinkUpdate;
 use tokio::time::Instant;
 
 use super::{MonitorAction, TopicMonitor};
-use crate::primitives::sabotage;
-use crate::sink::SinkUpdate;
-use crate::sink::kafka::health::Replacement;
-use crate::sink::kafka::topic::LockedTopic;
-use crate::sink::kafka::tracker::TopicAvailability;
-use crate::sink::kafka::usage::TopicUsage;
+use crate::health::Replacement;
+use crate::topic::LockedTopic;
+use crate::tracker::TopicAvailability;
+use crate::usage::TopicUsage;
 
 /// A healthy topic is retired after this long without an event.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

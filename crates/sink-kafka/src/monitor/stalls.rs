@@ -7,17 +7,17 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::SinkUpdate;
 use tokio::time::Instant;
 
 use super::{ClientState, TopicMonitor};
-use crate::primitives::failure::Failure;
-use crate::sink::SinkUpdate;
-use crate::sink::kafka::admin::Replicas;
-use crate::sink::kafka::block::{DestinationActivity, Until};
-use crate::sink::kafka::health::{PROGRESS_TIMEOUT, Replacement, StallVerdict};
-use crate::sink::kafka::partition;
-use crate::sink::kafka::topic::{LockedTopic, TopicState};
-use crate::sink::kafka::tracker::{PartitionWait, Stall};
+use crate::admin::Replicas;
+use crate::block::{DestinationActivity, Until};
+use crate::health::{PROGRESS_TIMEOUT, Replacement, StallVerdict};
+use crate::partition;
+use crate::topic::{LockedTopic, TopicState};
+use crate::tracker::{PartitionWait, Stall};
 
 /// The error code of a stalled topic whose metadata shows nothing wrong.
 const NO_PROGRESS: &str = "NO_PROGRESS";
@@ -25,7 +25,7 @@ const NO_PROGRESS: &str = "NO_PROGRESS";
 /// A periodic sample of one topic: its total of acknowledged events, whether any are in flight, and
 /// which partitions are overdue.
 #[derive(Debug)]
-pub(in crate::sink::kafka) struct TopicProgress {
+pub(crate) struct TopicProgress {
     acked: u64,
     has_events_in_flight: bool,
     /// The partitions that have waited at least `STALL_TIMEOUT` for an acknowledgement. This

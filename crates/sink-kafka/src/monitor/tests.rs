@@ -17,9 +17,9 @@ mod retirement;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use self::fixture::{MonitorFixture, NO_LEADER};
-use crate::sink::kafka::health::Replacement;
-use crate::sink::kafka::pool::ClusterState;
-use crate::sink::kafka::retention::Retention;
+use crate::health::Replacement;
+use crate::pool::ClusterState;
+use crate::retention::Retention;
 
 #[test]
 fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {

@@ -6,9 +6,9 @@
 //! its lane, and a leader by its broker ID.
 
 use foldhash::HashMap;
+use pgoutbox_sink::Lane;
 
-use crate::sink::Lane;
-use crate::sink::kafka::partition;
+use crate::partition;
 
 /// Limits how widely topics are spread over the producers. Every topic may use one producer, and
 /// each further one counts towards this limit, which all topics share. For example, a topic whose

@@ -21,16 +21,16 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_sink::Lane;
 use tokio::time::Instant;
 
 use super::assignment::Assignment;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::sabotage;
-use crate::sink::Lane;
-use crate::sink::kafka::MAX_IN_FLIGHT;
+use crate::MAX_IN_FLIGHT;
 
 /// How often a producer emits its statistics, which show whether a broker throttles it.
-pub(in crate::sink::kafka) const STATISTICS_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const STATISTICS_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum length of a period. A period also lasts at least twice the latency that the previous
 /// one measured.
 const MIN_PERIOD: Duration = Duration::from_millis(700);
@@ -64,7 +64,7 @@ const HIGH_LATENCY: Duration = Duration::from_secs(1);
 const MAX_LATENCY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sink::kafka) enum ClusterState {
+pub(crate) enum ClusterState {
     Healthy,
     /// A broker is enforcing a quota. All producers share that quota, so adding more would not
     /// help.

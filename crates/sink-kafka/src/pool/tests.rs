@@ -9,14 +9,14 @@ mod slow_broker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use pgoutbox_sink::SinkUpdate;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::assignment::MAX_EXTRA_TOPIC_PRODUCERS;
 use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS_TO_GROW};
 use super::*;
-use crate::sink::SinkUpdate;
-use crate::sink::kafka::partition::{self, lane};
+use crate::partition::{self, lane};
 
 /// What the driver observes when nothing is wrong, no resize is in progress, and the producers need
 /// no *renewal*: a resize to the same size, which exchanges working producers for new ones.

@@ -8,12 +8,12 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::{WantedTail, discard_for};
-use crate::sink::kafka::admin::{
+use crate::admin::{
     ADMIN_TIMEOUT, Admin, MAX_PARTITIONS_PER_REQUEST, Reader, Replicas, TopicLookup, look_up_topics,
 };
-use crate::sink::kafka::error;
-use crate::sink::kafka::settings::number;
-use crate::sink::kafka::tails::{Bounds, Discard};
+use crate::error;
+use crate::settings::number;
+use crate::tails::{Bounds, Discard};
 
 /// The first offset of a tail, and the offset after its last.
 type Offsets = (u64, u64);

@@ -11,11 +11,11 @@ use rdkafka::{Offset, TopicPartitionList};
 use tokio::time::Instant;
 
 use super::{Session, WantedTail, bounds, discard_for};
-use crate::sink::kafka::admin::{Admin, MAX_PARTITIONS_PER_REQUEST, Reader};
-use crate::sink::kafka::error;
-use crate::sink::kafka::fetch::{self, FetchStart, Fetched, Fetcher};
-use crate::sink::kafka::shared::Shared;
-use crate::sink::kafka::tails::{Discard, TailRead};
+use crate::admin::{Admin, MAX_PARTITIONS_PER_REQUEST, Reader};
+use crate::error;
+use crate::fetch::{self, FetchStart, Fetched, Fetcher};
+use crate::shared::Shared;
+use crate::tails::{Discard, TailRead};
 
 /// How often to check whether the tails are still wanted, and whether a read is stuck.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

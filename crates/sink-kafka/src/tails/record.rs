@@ -8,14 +8,14 @@
 use std::hash::BuildHasher as _;
 
 use foldhash::quality::FixedState;
+use pgoutbox_config::RouteConfig;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::RoutedEvent;
 use ring::digest::{Context, SHA256};
 
-use crate::config::RouteConfig;
-use crate::primitives::sabotage::{self, Fault};
-use crate::routing::RoutedEvent;
-use crate::sink::kafka::outgoing::OutgoingRecord;
-use crate::sink::kafka::retention::parse_original_timestamp;
-use crate::sink::kafka::{ORIGINAL_TIMESTAMP_HEADER, RecordTime};
+use crate::outgoing::OutgoingRecord;
+use crate::retention::parse_original_timestamp;
+use crate::{ORIGINAL_TIMESTAMP_HEADER, RecordTime};
 
 /// The first half of a SHA-256 hash.
 pub(super) type Digest = [u8; 16];

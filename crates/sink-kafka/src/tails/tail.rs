@@ -12,10 +12,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
+use pgoutbox_primitives::sabotage::{self, Fault};
 
 use super::Discard;
 use super::record::{Digest, IdHeaders, Record};
-use crate::primitives::sabotage::{self, Fault};
 
 /// The floor of a key that has had an event sent. Its later events must follow that one.
 const ABOVE_ALL_RECORDS: u64 = u64::MAX;

@@ -1,14 +1,14 @@
 //! Tests the rules on one partition, which is a list of the events that were written to it.
 
 use bytes::Bytes;
+use pgoutbox_routing::{Headers, RouteIndex};
+use pgoutbox_sink::stdout;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use smallvec::SmallVec;
 
 use super::*;
-use crate::routing::{Headers, RouteIndex};
-use crate::sink::kafka::retention::Retention;
-use crate::sink::stdout;
+use crate::retention::Retention;
 
 const LANE: Lane = Lane(0);
 const OTHER_LANE: Lane = Lane(1);
@@ -27,7 +27,7 @@ struct Sent {
 fn event(key: &str, id: u64, commit_ms: i64) -> Sent {
     const TEXT: u32 = 25;
     let id = Bytes::from(id.to_string());
-    let mut event = stdout::tests::event(TEXT, None);
+    let mut event = stdout::example::event(TEXT, None);
     event.key = Some(Bytes::from(key.to_owned()));
     event.value = Some(id.clone());
     event.headers =

@@ -5,12 +5,12 @@
 //! that its URL may hold.
 
 use hyper::StatusCode;
+use pgoutbox_config::{Credentials, OidcClient};
+use pgoutbox_net::http_client::{HttpError, Peer, is_temporary};
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
 
 use super::Token;
-use crate::config::{Credentials, OidcClient};
-use crate::net::http_client::{HttpError, Peer, is_temporary};
-use crate::primitives::failure::Failure;
 
 /// A token endpoint's error response (RFC 6749, section 5.2).
 #[derive(Deserialize)]
@@ -81,8 +81,9 @@ fn redact_url(url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::FailureClass;
+
     use super::*;
-    use crate::primitives::failure::FailureClass;
 
     #[test]
     fn a_busy_endpoint_is_a_transient_failure_that_does_not_blame_the_credentials() {

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::sink::rabbitmq::probe::PublishProbeResult;
+use crate::probe::PublishProbeResult;
 
 /// The values are arbitrary, because the state machine only passes them on.
 const LIMITS: MessageLimits = MessageLimits { max_frame_bytes: 4096, max_body_bytes: 100 };

@@ -11,9 +11,10 @@
 use std::collections::HashMap;
 use std::mem;
 
+use pgoutbox_routing::{Destination, RoutedEvent};
+
 use super::Connector;
-use crate::routing::{Destination, RoutedEvent};
-use crate::sink::DeliveryId;
+use crate::DeliveryId;
 
 /// The events of one request, which have the same destination and are in the order in which they
 /// were enqueued.

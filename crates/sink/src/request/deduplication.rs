@@ -4,11 +4,10 @@
 
 use std::borrow::Cow;
 
+use pgoutbox_outbox::Role;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{RESENT_HEADER, RoutedEvent};
 use ring::digest::{Context, SHA256};
-
-use crate::outbox::Role;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::{RESENT_HEADER, RoutedEvent};
 
 /// How many bytes of the SHA-256 hash form the ID.
 const ID_BYTES: usize = 16;

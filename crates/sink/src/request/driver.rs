@@ -11,6 +11,11 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_routing::RoutedEvent;
 use tokio::time::{sleep, timeout};
 
 use super::batch::{Batch, form_batches};
@@ -18,12 +23,7 @@ use super::deduplication::deduplication_id;
 use super::inbox::RequestInbox;
 use super::throttling::ThrottledEvents;
 use super::{BatchEntry, Connection, Connector, Reply};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::metrics::SinkMetrics;
-use crate::primitives::sabotage;
-use crate::routing::RoutedEvent;
-use crate::sink::{DeliveryId, SinkUpdate};
+use crate::{DeliveryId, SinkUpdate};
 
 const RECONNECT_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(5) };

@@ -5,10 +5,10 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
+use pgoutbox_routing::RoutedEvent;
 use tokio::sync::Notify;
 
-use crate::routing::RoutedEvent;
-use crate::sink::{DeduplicationScope, DeliveryId, Mailbox, Pace, Recall, SinkUpdate};
+use crate::{DeduplicationScope, DeliveryId, Mailbox, Pace, Recall, SinkUpdate};
 
 #[derive(Debug)]
 pub(super) struct RequestInbox {

@@ -7,6 +7,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pgoutbox_outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_routing::{ContentKind, Destination, Headers, RouteIndex, SinkIndex};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
@@ -14,11 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::batch::form_batches;
 use super::*;
-use crate::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::metrics::Metrics;
-use crate::routing::{ContentKind, Destination, Headers, RouteIndex, SinkIndex};
-use crate::sink::{DeduplicationScope, SinkUpdate};
+use crate::{DeduplicationScope, SinkUpdate};
 
 const CONCURRENCY: usize = 40;
 
@@ -240,7 +240,6 @@ impl Fixture {
         let mailbox = Mailbox::default();
         let metrics = Metrics::new("relay", ["sink"]).unwrap();
         let context = SinkContext {
-            #[cfg(feature = "nats")]
             relay: "relay",
             default_salt: "relay".to_owned(),
             is_polling: false,

@@ -8,10 +8,10 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::Reply;
-use crate::primitives::failure::Failure;
 
 /// How many events are remembered. At this limit all are forgotten, which at worst lets them be
 /// retried early.

@@ -2,11 +2,10 @@
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
+use pgoutbox_outbox::Role;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{ContentKind, Destination, Headers, RoutedEvent};
 use serde::ser::{Serialize, SerializeMap, Serializer};
-
-use crate::outbox::Role;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::{ContentKind, Destination, Headers, RoutedEvent};
 
 /// An event that serializes as one JSON object, without a trailing newline.
 ///

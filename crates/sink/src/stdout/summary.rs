@@ -3,11 +3,11 @@
 
 use std::borrow::Cow;
 
-use crate::outbox::Role;
-use crate::primitives::terminal::{escape, truncate_with_ellipsis};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::show_bytes;
-use crate::routing::{ContentKind, RoutedEvent};
+use pgoutbox_outbox::Role;
+use pgoutbox_primitives::terminal::{escape, truncate_with_ellipsis};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::show_bytes;
+use pgoutbox_routing::{ContentKind, RoutedEvent};
 
 /// The width in characters to which the event type and the aggregate are padded.
 const MIN_FIELD_WIDTH: usize = 18;

@@ -5,9 +5,10 @@
 //! is `synchronized`, `stale` for a slot that a former primary has kept, or `primary` if that
 //! server is a primary too.
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::postgres::{self, Settings as ConnectionSettings};
-use pgoutbox::internals::replication::Connection;
+use pgoutbox_postgres_client as postgres;
+use pgoutbox_postgres_client::Settings as ConnectionSettings;
+use pgoutbox_postgres_replication::Connection;
+use pgoutbox_primitives::failure::Failure;
 
 use crate::support::{
     Database, PrivatePostgres, Proxy, Reader, Relay, Server, Settings, Topics, deduplicated_texts,

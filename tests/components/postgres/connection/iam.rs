@@ -18,14 +18,15 @@ mod rds;
 use std::fs;
 use std::process::Stdio;
 
+use rds::MockRds;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
 
+use crate::common::binary;
 use crate::support::{
     Certificates, Database, HttpMock, Process, Relay, Server, Settings, free_port, wait_until,
 };
-use rds::MockRds;
 
 const ROLE_ARN: &str = "arn:aws:iam::123456789012:role/relay";
 const ENV_CREDENTIALS: [(&str, &str); 2] =
@@ -63,7 +64,7 @@ impl Fixture {
     /// Builds a `pgoutbox` command that uses the mocks, and inherits no environment variable from
     /// the test process.
     fn command(&self, subcommand: &str, config: &str, environment: &[(&str, &str)]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+        let mut command = Command::new(binary::program());
         command
             .args([subcommand, "-c", &self.write_file("relay.yaml", config)])
             .stdin(Stdio::null());

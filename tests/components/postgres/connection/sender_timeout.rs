@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::postgres::Settings as ConnectionSettings;
-use pgoutbox::internals::replication::Connection;
+use pgoutbox_postgres_client::Settings as ConnectionSettings;
+use pgoutbox_postgres_replication::Connection;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 

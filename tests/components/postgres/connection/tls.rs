@@ -10,7 +10,7 @@
 use std::fs;
 use std::path::Path;
 
-use pgoutbox::internals::failure::FailureClass;
+use pgoutbox_primitives::failure::FailureClass;
 use rcgen::{CertificateParams, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
 use super::{connect_both, connection_failures, settings_for_url, tls_use_per_connection};

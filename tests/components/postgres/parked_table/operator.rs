@@ -6,7 +6,8 @@
 //! and `payload`, and the type `Placed`. The fixture also supplies the fixed times, attempts and
 //! texts that appear in the snapshot.
 
-use pgoutbox::internals::parked::{ParkedFilter, find, requeue, show, skip};
+use pgoutbox_postgres_store::parked::{find, requeue, show, skip};
+use pgoutbox_relay::parked::ParkedFilter;
 
 use super::*;
 

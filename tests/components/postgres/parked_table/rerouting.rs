@@ -4,9 +4,12 @@
 //! The fixture parks events for the sink `events`, which its configuration does not have, so
 //! rerouting changes their sink.
 
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::outbox::Value;
-use pgoutbox::internals::parked::{self, Catalog, ParkedEvent, ParkedState, TableName};
+use pgoutbox_config::Config;
+use pgoutbox_outbox::Value;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::parked;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedState};
 
 use super::{Fixture, SLOT, parked_event, place_at};
 use crate::support::Server;

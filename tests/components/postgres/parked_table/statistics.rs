@@ -5,7 +5,8 @@
 //! outdated when it is largest. A plan that scans the table for each event or page then takes
 //! quadratic time.
 
-use pgoutbox::internals::parked::{self, ParkedEvent};
+use pgoutbox_postgres_store::parked;
+use pgoutbox_relay::parked::ParkedEvent;
 
 use super::{Fixture, SLOT, place_at, rejection_with_code};
 use crate::support::Server;

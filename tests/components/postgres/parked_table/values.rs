@@ -6,7 +6,7 @@
 //! `note`. `Fixture::park` returns the places of the events that it could not store. The LSN 7 and
 //! the error code 29 are arbitrary.
 
-use pgoutbox::internals::outbox::{RoleSource, Value};
+use pgoutbox_outbox::{RoleSource, Value};
 
 use super::*;
 

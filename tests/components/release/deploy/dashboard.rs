@@ -5,14 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use pgoutbox::internals::metrics::Family;
+use pgoutbox_primitives::metrics::families::Family;
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::promtool::promtool;
 use super::rules::read_yaml;
-use super::{metric_families, promql, read_repo_file};
+use super::{metric_families, promql};
+use crate::common::read_repo_file;
 
 /// The variables that select series. Each has the name of the label that it filters.
 const FILTERS: [&str; 4] = ["namespace", "job", "relay", "shard"];
@@ -179,7 +180,7 @@ fn the_dashboard_opens_with_the_table_of_relays_whose_rows_link_to_their_details
 fn the_table_shows_the_state_lag_parked_events_and_worst_problem_of_each_relay() {
     let table = relay_table();
     let targets = table["targets"].as_array().unwrap();
-    let mut file = read_yaml("tests/it/release/deploy/dashboard.test.yml");
+    let mut file = read_yaml("tests/components/release/deploy/dashboard.test.yml");
     for case in file["tests"].as_array_mut().unwrap() {
         for assertion in case["promql_expr_test"].as_array_mut().unwrap() {
             // In the file, `expr` is the `refId` by which Grafana names one of the table's queries.

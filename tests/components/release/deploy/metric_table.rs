@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{metric_families, read_repo_file};
+use super::metric_families;
+use crate::common::read_repo_file;
 
 /// A metric's name, its type and the names of its labels.
 type Row = (String, String, Vec<String>);
@@ -42,7 +43,7 @@ fn the_documentation_lists_exactly_the_registered_metrics() {
 /// which the test above relies on.
 #[test]
 fn scraped_metrics_match_the_registered_families() {
-    let text = pgoutbox::internals::metrics::metrics_at_start();
+    let text = pgoutbox_service::status::metrics_at_start();
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let rendered: BTreeSet<_> = types.collect();
     assert!(rendered.contains(&("pgoutbox_events_received_total", "counter")), "{text}");

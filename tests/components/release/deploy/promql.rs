@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use pgoutbox::internals::metrics::Family;
+use pgoutbox_primitives::metrics::families::Family;
 use regex::Regex;
 
 /// The labels that any series can have. The relay adds `relay`, and `shard` in a set of shards.

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use pgoutbox::internals::config::{AlertMetric, AlertRule, Unit, WAL_STATUSES};
+use pgoutbox_config::{AlertMetric, AlertRule, Unit, WAL_STATUSES};
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::promtool::promtool;
-use super::{metric_families, promql, read_repo_file, repo_path};
+use super::{metric_families, promql};
+use crate::common::{read_repo_file, repo_path};
 
 const RULES_FILE: &str = "deploy/prometheus/pgoutbox.rules.yml";
 const RULE_TESTS_FILE: &str = "deploy/prometheus/pgoutbox.rules.test.yml";

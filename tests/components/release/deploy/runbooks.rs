@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use pgoutbox::internals::config::AlertRule;
+use pgoutbox_config::AlertRule;
 
 use super::rules::prometheus_rules;
-use super::{read_repo_file, repo_path};
+use crate::common::{read_repo_file, repo_path};
 use crate::support::{Database, Server};
 
 on_postgres!(the_read_only_queries_in_runbooks_succeed);

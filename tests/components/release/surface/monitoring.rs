@@ -1,10 +1,12 @@
 //! Tests that the metrics, their types and labels, and the alert rules match the lists in
 //! `tests/surface`.
 
-use pgoutbox::internals::metrics::{Family, families, fleet_metrics_at_start, metrics_at_start};
+use pgoutbox_primitives::metrics::families::{Family, families};
+use pgoutbox_service::http::fleet::fleet_metrics_at_start;
+use pgoutbox_service::status::metrics_at_start;
 use serde_json::{Value, json};
 
-use super::list::{Entries, assert_matches_list, regex_captures};
+use crate::support::surface_list::{Entries, assert_matches_list, regex_captures};
 use crate::support::{Relay, Settings};
 
 #[test]

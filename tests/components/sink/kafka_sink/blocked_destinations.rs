@@ -3,8 +3,8 @@
 //! The driver's `policy` says whether it drops or parks a rejected event. `end_backoffs` followed
 //! by `retry_parked` imitates `pgoutbox parked retry`.
 
-use pgoutbox::internals::failure::FailureClass;
-use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox_primitives::failure::FailureClass;
+use pgoutbox_routing::RoutedEvent;
 
 use super::broker::{Broker, Topic};
 use super::setup::{self, event};

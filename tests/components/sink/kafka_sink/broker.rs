@@ -7,7 +7,7 @@
 use std::process::Command;
 use std::sync::Arc;
 
-use pgoutbox::internals::config::{KafkaConfig, Secret};
+use pgoutbox_config::{KafkaConfig, Secret};
 
 use crate::support::{
     Certificates, KafkaListener, KafkaOptions, Lent, PrivateKafka, Reader, Record, Topics,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::config::{CreateTopics, KafkaConfig, Secret};
+use pgoutbox_config::{CreateTopics, KafkaConfig, Secret};
 
 use super::broker::Broker;
 use super::deduplicated_first_bytes;

@@ -7,8 +7,8 @@
 use std::fs;
 use std::time::Duration;
 
-use pgoutbox::internals::config::KafkaConfig;
-use pgoutbox::internals::failure::{Failure, FailureClass};
+use pgoutbox_config::KafkaConfig;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use tempfile::NamedTempFile;
 
 use super::broker::Broker;

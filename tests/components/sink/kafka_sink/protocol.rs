@@ -16,9 +16,9 @@
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pgoutbox::internals::config::{KafkaConfig, Secret};
-use pgoutbox::internals::routing::RoutedEvent;
-use pgoutbox::internals::sink::kafka::cluster;
+use pgoutbox_config::{KafkaConfig, Secret};
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink_kafka::cluster;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tokio::time::{Instant, timeout};
 

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use crate::sink::outbox::SinkOutbox;
+use crate::support::sink_outbox::SinkOutbox;
 use crate::support::{KafkaProxy, Relay, Topics, kafka_brokers, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]

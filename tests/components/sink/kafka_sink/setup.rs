@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use pgoutbox::internals::config::KafkaConfig;
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::routing::{Destination, RoutedEvent};
-use pgoutbox::internals::sink::kafka::tails::IdHeaders;
-use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions};
-use pgoutbox::internals::sink::{BrokerWait, TopicLosses};
+use pgoutbox_config::KafkaConfig;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::{Destination, RoutedEvent};
+use pgoutbox_sink::{BrokerWait, TopicLosses};
+use pgoutbox_sink_kafka::tails::IdHeaders;
+use pgoutbox_sink_kafka::{KafkaSink, KafkaStartOptions};
 
 use super::broker::{Broker, Topic};
 use crate::sink::driver::{Policy, SinkDriver, routed_event};

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgoutbox::internals::failure::{Failure, FailureClass};
-use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_routing::RoutedEvent;
 
 use super::broker::{Broker, Topic};
 use super::setup::{self, event};

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::config::{
+use pgoutbox_config::{
     KafkaConfig, KafkaTokens, OidcClient, Secret, SecretCommand, TlsFiles, TokenSource,
 };
-use pgoutbox::internals::failure::FailureClass;
-use pgoutbox::internals::sink::kafka::log::{TopicLogs, WantedHeaders};
+use pgoutbox_primitives::failure::FailureClass;
+use pgoutbox_sink_kafka::log::{TopicLogs, WantedHeaders};
 use serde_json::json;
 
 use super::broker::Broker;

@@ -238,7 +238,7 @@ pub(super) fn numbered_event(
     routing_key: &str,
     number: u64,
     ordering_key: u64,
-) -> pgoutbox::internals::routing::RoutedEvent {
+) -> pgoutbox_routing::RoutedEvent {
     let text = number.to_string();
     event(EXCHANGE, routing_key, &text, Some(ordering_key), text.clone().into_bytes())
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pgoutbox::internals::routing::{Headers, RoutedEvent};
+use pgoutbox_routing::{Headers, RoutedEvent};
 use serde_json::json;
 
 use super::delay_proxy;

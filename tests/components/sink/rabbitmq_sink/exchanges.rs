@@ -6,8 +6,8 @@
 //! Two tests spread 2,000 events with `exchange_for`. The 200 whose number ends in 3 go to the
 //! faulty exchange `invoices`, and the other 1,800 must be acknowledged regardless.
 
-use pgoutbox::internals::failure::FailureClass;
-use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox_primitives::failure::FailureClass;
+use pgoutbox_routing::RoutedEvent;
 use serde_json::json;
 
 use super::setup::{self, config, event};

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pgoutbox::internals::failure::FailureClass;
-use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox_primitives::failure::FailureClass;
+use pgoutbox_routing::RoutedEvent;
 
 use super::confirms::numbered_event;
 use super::setup::{self, config, event};

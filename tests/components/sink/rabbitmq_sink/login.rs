@@ -6,8 +6,8 @@
 
 use std::fs;
 
-use pgoutbox::internals::config::{PasswordSource, RabbitMqConfig, Sasl, TlsFiles};
-use pgoutbox::internals::failure::{Failure, FailureClass};
+use pgoutbox_config::{PasswordSource, RabbitMqConfig, Sasl, TlsFiles};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
 use serde_json::json;
 use tempfile::NamedTempFile;
 

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pgoutbox::internals::config::{AmqpUrl, RabbitMqConfig, Sasl, TlsFiles};
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::routing::{Destination, RoutedEvent};
-use pgoutbox::internals::sink::rabbitmq::{RabbitMqSink, RabbitMqStartOptions};
-use pgoutbox::internals::sink::{BrokerWait, TopicLosses};
+use pgoutbox_config::{AmqpUrl, RabbitMqConfig, Sasl, TlsFiles};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::{Destination, RoutedEvent};
+use pgoutbox_sink::{BrokerWait, TopicLosses};
+use pgoutbox_sink_rabbitmq::{RabbitMqSink, RabbitMqStartOptions};
 
 use crate::sink::driver::{Policy, SinkDriver, routed_event};
 

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use pgoutbox::internals::config::{PasswordSource, Secret, SecretCommand};
+use pgoutbox_config::{PasswordSource, Secret, SecretCommand};
 use ring::hmac;
 use serde_json::json;
 use tokio::time::{Instant, interval};

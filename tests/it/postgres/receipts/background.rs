@@ -1,13 +1,6 @@
 //! Tests which tables the relay's background audit scans, and that receipts expire only after their
 //! rows are audited.
 
-use std::time::Duration;
-
-use pgoutbox::internals::config::Config;
-use pgoutbox::internals::parked::Catalog;
-use pgoutbox::internals::postgres;
-use pgoutbox::internals::postgres::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
-use pgoutbox::internals::postgres::sql::Condition;
 use serde_json::json;
 
 use super::{COLUMNS_WITHOUT_ID, Outbox, insert_row_sql};
@@ -17,7 +10,6 @@ on_postgres!(
     an_unchanged_partition_is_skipped_until_its_receipts_expire,
     a_scan_that_exceeds_the_budget_delays_only_its_own_expiry,
     a_parked_row_stays_protected_while_receipts_expire,
-    a_scan_notices_a_rewrite,
 );
 
 const UNACCOUNTED_IDS_QUERY: &str =
@@ -140,48 +132,4 @@ async fn a_parked_row_stays_protected_while_receipts_expire(server: Server) {
     outbox.run_sql("DELETE FROM pgoutbox.parked").await;
     assert_eq!(outbox.unaccounted_ids(), ["2"]);
     outbox.clean_until_remaining_ids("2").await;
-}
-
-/// A rewrite moves rows to other blocks, so a scan by block ranges must fail after VACUUM FULL, but
-/// not after VACUUM.
-async fn a_scan_notices_a_rewrite(server: Server) {
-    let outbox = Outbox::uninitialized(server).await;
-    outbox.insert(1, "order", "a").await;
-
-    let text = json!({"source": {"postgres": {"url": outbox.database.admin_url(), "tables": ["public.outbox"]}}});
-    // The configuration has no file, and uses no environment variables.
-    let config = Config::parse(&text.to_string(), None, &|_| None).unwrap();
-    let config = config.for_postgres(config.source.postgres().unwrap());
-    let session = postgres::connect(&postgres::Settings::from_config(&config).unwrap(), "test")
-        .await
-        .unwrap();
-    let additional_table_oids = Vec::new();
-    let (oid, table) = Catalog::read(&session, &config.source, additional_table_oids)
-        .await
-        .unwrap()
-        .tables
-        .pop_first()
-        .unwrap();
-
-    // A timeout of zero means no timeout.
-    let limits = ScanLimits {
-        lock_timeout: Duration::ZERO,
-        statement_timeout: Duration::ZERO,
-        max_blocks: 8,
-    };
-    for (statement, expected_error_code) in
-        [("VACUUM outbox", None), ("VACUUM FULL outbox", Some(REWRITTEN))]
-    {
-        // The scan remembers the table's data files as they are before the statement. The table has
-        // one block, so one step finishes it.
-        let files = TableFile::all(&session, &table, oid).await.unwrap();
-        let every_row = Condition::all([]);
-        let mut scan = BlockScan::new(&table, files, every_row, limits);
-        outbox.run_sql(statement).await;
-        let failure = scan.advance(&session).await.err();
-        assert_eq!(
-            (failure.as_ref().and_then(|it| it.error_code()), scan.is_done()),
-            (expected_error_code, expected_error_code.is_none())
-        );
-    }
 }

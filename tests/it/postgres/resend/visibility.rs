@@ -10,13 +10,10 @@ use serde_json::Value;
 
 use super::{resend, wait_resend_done};
 use crate::support::{Database, Relay, Server, Settings};
-#[cfg(feature = "sabotage")]
 use crate::support::{PrivatePostgres, wait_until};
 
 on_postgres!(a_resend_completes_after_a_row_with_a_future_xid);
-#[cfg(feature = "sabotage")]
 on_postgres!(a_resend_reports_a_missing_standby_and_can_be_canceled);
-#[cfg(feature = "sabotage")]
 on_each_postgres!(a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before);
 
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
@@ -50,7 +47,6 @@ async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
     assert_eq!(ids(&printed[1..]), ids(&printed[..1]));
 }
 
-#[cfg(feature = "sabotage")]
 async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) {
     let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "standby").await;
@@ -79,7 +75,6 @@ async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) 
     assert_eq!(ids(&printed[originals.len()..]), ids(&originals));
 }
 
-#[cfg(feature = "sabotage")]
 async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "restart").await;
@@ -112,7 +107,6 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
 }
 
 /// Starts a relay that, like an earlier release, does not wait for synchronous standbys.
-#[cfg(feature = "sabotage")]
 async fn start_relay_that_sends_waiting_commits(settings: &Settings) -> Relay {
     let environment = [("PGOUTBOX_SABOTAGE", "send_invisible_commits")];
     let mut relay = Relay::start_with(settings, /* arguments */ &[], &environment);
@@ -122,7 +116,6 @@ async fn start_relay_that_sends_waiting_commits(settings: &Settings) -> Relay {
 
 /// Waits until the resend's stored progress gives the synchronous standby as its reason for
 /// waiting.
-#[cfg(feature = "sabotage")]
 async fn wait_until_resend_reports_the_standby(database: &Database) {
     let query = "SELECT max(resend->>'waits') FROM pgoutbox.relay";
     wait_until("the resend to report its wait", async || {
@@ -134,7 +127,6 @@ async fn wait_until_resend_reports_the_standby(database: &Database) {
 
 /// Configures a synchronous standby that does not exist, and inserts rows until that takes effect
 /// and a commit blocks. Returns the number of visible rows, which excludes the blocked one.
-#[cfg(feature = "sabotage")]
 async fn write_until_a_commit_waits(database: &Database) -> usize {
     let sql = database.sql();
     let writer = database.connect().await;

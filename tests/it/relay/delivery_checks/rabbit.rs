@@ -9,7 +9,6 @@
 //! The submodule `sabotaged` proves that the checker detects deliberate bugs in the handling of
 //! RabbitMQ's returns and nacks.
 
-#[cfg(feature = "sabotage")]
 mod sabotaged;
 
 use rand::RngExt;

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::Value;
 
+use crate::support::Lsn;
 use crate::support::{
     Database, Reader, Record, Relay, Server, Settings, Sql, Topics, is_soak, kafka_brokers,
     small_unless_soak,

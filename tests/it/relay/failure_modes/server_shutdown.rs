@@ -5,8 +5,7 @@
 //! The relay detects a shutdown through its guard connection, an ordinary SQL session beside the
 //! replication connection.
 
-use pgoutbox::internals::lsn::Lsn;
-
+use crate::support::Lsn;
 use crate::support::{
     Database, PrivateKafka, PrivatePostgres, Reader, Relay, Server, Settings, Topics,
     deduplicated_texts, kafka_brokers, wait_until,

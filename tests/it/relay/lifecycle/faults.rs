@@ -14,7 +14,6 @@ on_postgres!(
     the_relay_reconnects_after_its_walsender_is_terminated,
     a_lost_connection_is_noticed_while_nothing_is_read,
 );
-#[cfg(feature = "sabotage")]
 on_postgres!(a_producer_that_has_forgotten_its_brokers_is_replaced);
 
 /// The index of a private Kafka cluster's only broker.
@@ -163,7 +162,6 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
 /// A broker whose registration with the controller has expired can return metadata that lists no
 /// brokers. librdkafka then forgets all brokers and never reconnects. The sabotage puts the first
 /// producer into that state, so events arrive only if the relay replaces it.
-#[cfg(feature = "sabotage")]
 async fn a_producer_that_has_forgotten_its_brokers_is_replaced(server: Server) {
     let fixture = Fixture::new(server, "forgotten").await;
     // A relay with a single sink normally starts only once that sink has connected. With a second

@@ -1,10 +1,10 @@
 //! Tests what the health endpoints and the status report while a relay is starting or working
 //! through a backlog.
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::json;
 
 use super::Fixture;
+use crate::support::Lsn;
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
 on_postgres!(

@@ -7,8 +7,9 @@
 //! at that step. A key *returns*, as in `die_before_return`, when its parked events are delivered
 //! and its new events are sent directly again.
 
-use rand::RngExt;
 use std::collections::HashSet;
+
+use rand::RngExt;
 
 use super::REJECT_ALL_EVENTS;
 use super::destinations::{wait_parked_at_least, wait_until_nothing_is_parked};

@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{assert_payment_is_delivered, insert_and_read_from_kafka, insert_event_sql};
-use crate::release::deploy::read_repo_file;
+use crate::common::read_repo_file;
 use crate::support::{
     Database, PrivatePostgres, Rabbit, RabbitVersion, Relay, Server, Settings, kafka_brokers,
     run_to_end,

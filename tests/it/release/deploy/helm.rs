@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{read_repo_file, repo_path};
+use crate::common::{read_repo_file, repo_path};
 
 const CHART: &str = "deploy/helm/pgoutbox";
 

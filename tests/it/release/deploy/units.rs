@@ -6,7 +6,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::read_repo_file;
+use crate::common::binary;
+use crate::common::read_repo_file;
 use crate::support::{Database, Relay, Server, Settings};
 
 /// Returns whether systemd restarts the service after exit code `code`. It also asserts that
@@ -104,7 +105,7 @@ fn the_packaged_configuration_is_valid_with_and_without_its_commented_out_settin
     for text in [text, uncommented] {
         let file = dir.path().join("pgoutbox.yaml");
         fs::write(&file, &text).unwrap();
-        let mut show = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+        let mut show = Command::new(binary::program());
         let output = show.args(["config", "show", "-c"]).arg(&file).output().unwrap();
         assert!(output.status.success(), "{}\n{text}", String::from_utf8_lossy(&output.stderr));
     }

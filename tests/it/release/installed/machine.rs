@@ -8,6 +8,7 @@ use std::process::{Command, Output, Stdio};
 
 use tempfile::TempDir;
 
+use crate::common::repo_path;
 use crate::support::{Process, Settings, children_of, wait_until};
 
 /// The releases that the package is tested on: Ubuntu 22.04, which has the oldest supported
@@ -147,7 +148,7 @@ fn command_in_namespaces(pid: u32, program: &str) -> Command {
 
 /// Returns the path of the file built by `make dist` whose name ends with `suffix`.
 pub(super) fn dist_artifact(suffix: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/dist");
+    let folder = repo_path("target/dist");
     let entries = fs::read_dir(folder).expect("cannot read target/dist: run `make dist`");
     let files = entries.map(|entry| entry.unwrap().path());
     let mut matching = files.filter(|path| path.to_str().unwrap().ends_with(suffix));

@@ -3,8 +3,9 @@
 
 use std::process::{Command, Output};
 
-use super::list::{Entries, assert_matches_list, read_list, regex_captures};
+use crate::common::binary;
 use crate::support::commands_in_help;
+use crate::support::surface_list::{Entries, assert_matches_list, read_list, regex_captures};
 
 #[test]
 fn commands_and_flags_match_the_list() {
@@ -47,5 +48,5 @@ fn entries_in_help(command: &str) -> Entries {
 /// binary.
 fn run_help(line: &str) -> Output {
     let words = line.split_whitespace().skip(1);
-    Command::new(env!("CARGO_BIN_EXE_pgoutbox")).args(words).arg("--help").output().unwrap()
+    Command::new(binary::program()).args(words).arg("--help").output().unwrap()
 }

@@ -4,8 +4,10 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::list::{Entries, assert_matches_list, read_list, read_source_code, regex_captures};
 use crate::common::http::TOKEN;
+use crate::support::surface_list::{
+    Entries, assert_matches_list, read_list, read_source_code, regex_captures,
+};
 use crate::support::{Database, Relay, Server, Settings};
 
 on_postgres!(routes_match_the_list);
@@ -21,7 +23,7 @@ async fn routes_match_the_list(server: Server) {
     // contains.
     let mut paths = regex_captures(
         r#""(/[\w./-]*)""#,
-        &read_source_code(&["src/service/http.rs", "src/service/http"]),
+        &read_source_code(&["crates/service/src/http.rs", "crates/service/src/http"]),
     );
     for route in read_list("http.txt") {
         let (_method, path) = route.split_once(' ').unwrap();

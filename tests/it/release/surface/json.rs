@@ -7,7 +7,7 @@
 use serde_json::{Deserializer, Value, json};
 use tokio::task::block_in_place;
 
-use super::list::{Entries, assert_matches_list, member_paths, read_list};
+use crate::support::surface_list::{Entries, assert_matches_list, member_paths, read_list};
 use crate::support::{
     Database, Rabbit, RabbitVersion, Reader, Relay, Server, Settings, Topics, Webhook,
     kafka_brokers, wait_until,

@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use super::list::{
+use crate::support::surface_list::{
     Entries, assert_matches_list, member_paths, read_list, read_source_code, regex_captures,
 };
 use crate::support::{Relay, Settings};
@@ -31,8 +31,8 @@ fn configuration_keys_match_the_list() {
 fn every_key_that_the_parser_reads_is_listed() {
     // Exclude `route_test.rs`, which parses the test cases of `pgoutbox config test` and not the
     // configuration.
-    let parser_code = read_source_code(&["src/config.rs", "src/config"])
-        .replace(&read_source_code(&["src/config/route_test.rs"]), "");
+    let parser_code = read_source_code(&["crates/config/src"])
+        .replace(&read_source_code(&["crates/config/src/route_test.rs"]), "");
     // The parser passes each key as a string literal to one of these methods.
     let mut keys = regex_captures(r#"\.(?:read|read_or|need|require)\(\s*"(\w+)""#, &parser_code);
     assert!(keys.contains("brokers"), "the pattern no longer finds the parser's keys");

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::record::{NormalizedRecord, Outcome};
+use crate::common::repo_path;
 use crate::support::is_soak;
 
 /// The environment variable that restricts the tests to a comma-separated list of case names.
@@ -245,7 +246,7 @@ impl Case {
 }
 
 pub(super) fn cases_directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parity")
+    repo_path("tests/parity")
 }
 
 fn is_case(file: &Path) -> bool {

@@ -3,11 +3,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::{Value, json};
 
 use super::case::Case;
 use super::record::{NormalizedRecord, Outcome};
+use crate::support::Lsn;
 use crate::support::{
     Database, KafkaOptions, PrivateKafka, PrivatePostgres, Reader, Record, Server, Topics,
 };

@@ -9,12 +9,13 @@ use std::fs;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
 use super::fixture::{Fixture, PreparedCase};
+use crate::common::binary;
+use crate::support::Lsn;
 use crate::support::{KafkaConnect, Relay, Settings, run_to_end};
 
 /// Runs the Debezium connectors of all cases in one Kafka Connect worker.
@@ -113,7 +114,7 @@ pub(super) fn import_connector(connector: &Value, brokers: &str, mode: &str) -> 
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("connector.json");
     fs::write(&file, connector.to_string()).unwrap();
-    let mut import = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    let mut import = Command::new(binary::program());
     let yaml = run_to_end(import.args(["import", "debezium"]).arg(file));
     let password = connector["database.password"].as_str().unwrap();
     let yaml = yaml.replace("${env:KAFKA_BROKERS}", brokers).replace("${env:PGPASSWORD}", password);

@@ -2,7 +2,6 @@
 //! `make pictures` runs it.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,6 +9,8 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::sleep;
 
+use crate::common::binary;
+use crate::common::repo_path;
 use crate::support::{
     Browser, Database, PrivatePostgres, Relay, Screen, Server, Settings, Topics, kafka_brokers,
 };
@@ -99,7 +100,7 @@ async fn readme_screenshots_are_regenerated() {
 /// Writes a screenshot to `docs`, and checks that it is small enough to keep in the repository.
 fn save(name: &str, picture: &[u8]) {
     assert!(picture.len() < 150_000, "{name} has {} bytes", picture.len());
-    fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name), picture).unwrap();
+    fs::write(repo_path("docs").join(name), picture).unwrap();
 }
 
 /// Returns what `pgoutbox status` prints on a terminal, including its ANSI color codes. The web
@@ -107,7 +108,7 @@ fn save(name: &str, picture: &[u8]) {
 fn status_on_terminal(settings: &Settings) -> String {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, settings.text()).unwrap();
-    let program = env!("CARGO_BIN_EXE_pgoutbox");
+    let program = binary::program();
     let shell = format!("stty columns 118 && '{program}' status -c '{}'", file.path().display());
     // util-linux's `script` runs the command on a pseudo-terminal, whose width `stty` sets.
     let mut script = Command::new("script");

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::wire::ACCOUNT;
 use super::{ORDERS, set_up, set_up_with_route};
 use crate::common::amazon::{DUMMY_AWS_ENVIRONMENT, Service};
-use crate::sink::outbox::{assert_complete_and_ordered, run_pgoutbox};
+use crate::support::sink_outbox::{assert_complete_and_ordered, run_pgoutbox};
 use crate::support::{Relay, Settings, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::server::Answer;
 use super::{ORDERS, set_up};
 use crate::common::amazon::Service;
-use crate::sink::outbox::assert_complete_and_ordered;
+use crate::support::sink_outbox::assert_complete_and_ordered;
 use crate::support::{Relay, Settings, list_parked, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use super::server::{Answer, ScriptedServer};
 use super::wire::EntryResult;
 use super::{ORDERS, set_up, set_up_with_route};
 use crate::common::amazon::Service;
-use crate::sink::outbox::assert_complete_and_ordered;
+use crate::support::sink_outbox::assert_complete_and_ordered;
 use crate::support::{Relay, list_parked};
 
 const BACKLOG_EVENTS: u32 = 100;

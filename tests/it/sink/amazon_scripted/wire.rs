@@ -8,7 +8,7 @@ use reqwest::Url;
 use serde_json::{Value, json};
 
 use crate::common::amazon::Service;
-use crate::sink::outbox::event_number_in;
+use crate::support::sink_outbox::event_number_in;
 
 pub(super) const ACCOUNT: &str = "123456789012";
 /// The ID that the server gives to every message.

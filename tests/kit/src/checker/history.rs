@@ -7,43 +7,43 @@ use uuid::Uuid;
 
 /// One committed row of the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Event {
-    pub(crate) id: Uuid,
-    pub(crate) aggregate_type: String,
-    pub(crate) aggregate_id: String,
-    pub(crate) event_type: String,
+pub struct Event {
+    pub id: Uuid,
+    pub aggregate_type: String,
+    pub aggregate_id: String,
+    pub event_type: String,
     /// The payload as PostgreSQL prints it.
-    pub(crate) payload: String,
+    pub payload: String,
     /// The event's sequence number within its aggregate. Committed events are numbered in commit
     /// order, without gaps.
-    pub(crate) n: i64,
+    pub n: i64,
 }
 
 /// The committed and rolled-back events of one or more writers, by event ID.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct History {
+pub struct History {
     committed: HashMap<Uuid, Event>,
     rolled_back: HashSet<Uuid>,
 }
 
 impl History {
-    pub(crate) fn commit(&mut self, events: impl IntoIterator<Item = Event>) {
+    pub fn commit(&mut self, events: impl IntoIterator<Item = Event>) {
         self.committed.extend(events.into_iter().map(|event| (event.id, event)));
     }
 
     /// Records events as rolled back, with their transaction or to a savepoint.
-    pub(crate) fn roll_back(&mut self, events: impl IntoIterator<Item = Event>) {
+    pub fn roll_back(&mut self, events: impl IntoIterator<Item = Event>) {
         self.rolled_back.extend(events.into_iter().map(|event| event.id));
     }
 
-    pub(crate) fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.committed.extend(other.committed);
         self.rolled_back.extend(other.rolled_back);
     }
 
     /// Returns a copy whose committed events are limited to one aggregate type, for tests that
     /// route each type differently.
-    pub(crate) fn of_type(&self, aggregate_type: &str) -> Self {
+    pub fn of_type(&self, aggregate_type: &str) -> Self {
         let is_of_type = |event: &&Event| event.aggregate_type == aggregate_type;
         let mut part = Self { rolled_back: self.rolled_back.clone(), ..Self::default() };
         part.commit(self.committed().filter(is_of_type).cloned());
@@ -51,25 +51,25 @@ impl History {
     }
 
     /// Returns the committed events in arbitrary order.
-    pub(crate) fn committed(&self) -> impl Iterator<Item = &Event> {
+    pub fn committed(&self) -> impl Iterator<Item = &Event> {
         self.committed.values()
     }
 
     /// Returns the number of committed events.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.committed.len()
     }
 
     /// Returns the event with this ID if it was committed.
-    pub(crate) fn get(&self, id: &Uuid) -> Option<&Event> {
+    pub fn get(&self, id: &Uuid) -> Option<&Event> {
         self.committed.get(id)
     }
 
-    pub(crate) fn was_rolled_back(&self, id: &Uuid) -> bool {
+    pub fn was_rolled_back(&self, id: &Uuid) -> bool {
         self.rolled_back.contains(id)
     }
 
-    pub(crate) fn rolled_back_count(&self) -> usize {
+    pub fn rolled_back_count(&self) -> usize {
         self.rolled_back.len()
     }
 }

@@ -14,57 +14,57 @@ use super::{Event, History};
 
 /// One message as a consumer received it, in a form that is independent of the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     /// The event ID, or `None` if the message has no ID or its ID is not a UUID.
-    pub(crate) id: Option<Uuid>,
-    pub(crate) lane: Lane,
+    pub id: Option<Uuid>,
+    pub lane: Lane,
     /// The content, which must be identical in every duplicate.
-    pub(crate) content: Content,
+    pub content: Content,
 }
 
 /// The scope within which a broker keeps order, as `(topic, partition)` or `(queue, 0)`.
-pub(crate) type Lane = (String, i32);
+pub type Lane = (String, i32);
 
 /// The parts of a message that the relay sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Content {
+pub struct Content {
     /// The message key, or the routing key.
-    pub(crate) key: Option<Vec<u8>>,
-    pub(crate) value: Option<Vec<u8>>,
+    pub key: Option<Vec<u8>>,
+    pub value: Option<Vec<u8>>,
     /// The names and values of the headers and of similar metadata, such as AMQP properties.
     /// `None` is a null value.
-    pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
+    pub headers: Vec<(String, Option<Vec<u8>>)>,
     /// The timestamp in the broker's own unit. It is only compared between duplicates.
-    pub(crate) timestamp: Option<i64>,
+    pub timestamp: Option<i64>,
 }
 
 /// The result of [`judge`]. The lists name events by ID, so that they can be found in the relay's
 /// log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Report {
+pub struct Report {
     /// The number of committed events.
-    pub(crate) written: usize,
+    pub written: usize,
     /// The number of committed events that reached each of their destinations at least once.
-    pub(crate) delivered: usize,
+    pub delivered: usize,
     /// The number of repeated deliveries. They are allowed if they equal the first one.
-    pub(crate) duplicates: usize,
+    pub duplicates: usize,
     /// Committed events that did not reach one of their destinations.
-    pub(crate) missing: Vec<Uuid>,
+    pub missing: Vec<Uuid>,
     /// Descriptions of messages whose event was rolled back, never written, or meant for another
     /// destination.
-    pub(crate) unexpected: Vec<String>,
+    pub unexpected: Vec<String>,
     /// Events that first arrived after a later event of their ordering key, or in another lane
     /// than that key's first event.
-    pub(crate) reordered: Vec<Uuid>,
+    pub reordered: Vec<Uuid>,
     /// Events whose key, value or headers do not match their row.
-    pub(crate) altered: Vec<Uuid>,
+    pub altered: Vec<Uuid>,
     /// Events with a duplicate that differs from the first delivery.
-    pub(crate) changed_duplicates: Vec<Uuid>,
+    pub changed_duplicates: Vec<Uuid>,
     /// Events that are the last record of their ordering key but not its newest event, so that a
     /// compacted topic would keep an outdated value. [`Report::is_clean`] allows this, because
     /// an event that was in flight on a lost connection can still reach the broker after the
     /// later events of its key.
-    pub(crate) stale: Vec<Uuid>,
+    pub stale: Vec<Uuid>,
 }
 
 /// Checks `deliveries` against `history`. The deliveries of each lane must be in the order of its
@@ -72,7 +72,7 @@ pub(crate) struct Report {
 ///
 /// `destinations` returns the message that an event must produce in each of its topics and queues,
 /// which may belong to different brokers.
-pub(crate) fn judge(
+pub fn judge(
     history: &History,
     deliveries: &[Delivery],
     destinations: impl Fn(&Event) -> Vec<ExpectedMessage>,
@@ -132,12 +132,12 @@ pub(crate) fn judge(
 /// The message that an event must produce at one destination. Its value must be the event's
 /// payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ExpectedMessage {
+pub struct ExpectedMessage {
     /// The name of the topic or queue.
-    pub(crate) destination: String,
-    pub(crate) key: Option<Vec<u8>>,
+    pub destination: String,
+    pub key: Option<Vec<u8>>,
     /// The names and values of the required headers. The message may have others too.
-    pub(crate) headers: Vec<(String, Vec<u8>)>,
+    pub headers: Vec<(String, Vec<u8>)>,
 }
 
 impl ExpectedMessage {
@@ -217,7 +217,7 @@ fn describe_uncommitted(history: &History, delivery: &Delivery) -> String {
 impl Report {
     /// Returns whether no guarantee is violated. Identical duplicates and stale last records are
     /// allowed.
-    pub(crate) fn is_clean(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         self.missing.is_empty()
             && self.unexpected.is_empty()
             && self.reordered.is_empty()
@@ -226,12 +226,12 @@ impl Report {
     }
 
     /// Panics if a guarantee is violated.
-    pub(crate) fn assert_clean(&self) {
+    pub fn assert_clean(&self) {
         assert!(self.is_clean(), "{self}");
     }
 
     /// Panics if a guarantee is violated, or if the last record of a key is not its newest event.
-    pub(crate) fn assert_newest_last(&self) {
+    pub fn assert_newest_last(&self) {
         assert!(self.is_clean() && self.stale.is_empty(), "{self}");
     }
 }

@@ -9,7 +9,7 @@ use super::{Content, Delivery, Event, ExpectedMessage, History, Report, judge};
 use crate::support::{ORIGINAL_TIMESTAMP_HEADER, Reader, Record, Topics};
 
 /// Converts records to deliveries, sorted by topic, partition and offset.
-pub(crate) fn deliveries_from_records(records: &[Record]) -> Vec<Delivery> {
+pub fn deliveries_from_records(records: &[Record]) -> Vec<Delivery> {
     let mut records: Vec<&Record> = records.iter().collect();
     records.sort_by_key(|record| (&record.topic, record.partition, record.offset));
     records.into_iter().map(delivery).collect()
@@ -17,7 +17,7 @@ pub(crate) fn deliveries_from_records(records: &[Record]) -> Vec<Delivery> {
 
 /// Reads until every committed event has arrived at least once, and then to the end of each
 /// partition.
-pub(crate) fn read_all_committed<'a>(history: &History, reader: &'a mut Reader) -> &'a [Record] {
+pub fn read_all_committed<'a>(history: &History, reader: &'a mut Reader) -> &'a [Record] {
     let mut missing: HashSet<Uuid> = history.committed().map(|event| event.id).collect();
     let mut checked_count = 0;
     let description = format!("all of {} events", history.len());
@@ -35,14 +35,14 @@ pub(crate) fn read_all_committed<'a>(history: &History, reader: &'a mut Reader) 
 
 /// Judges a relay with the default route: a topic for each aggregate type, the aggregate id as key,
 /// and the headers `id` and `eventType`.
-pub(crate) fn judge_topics(history: &History, records: &[Record], topics: &Topics) -> Report {
+pub fn judge_topics(history: &History, records: &[Record], topics: &Topics) -> Report {
     judge(history, &deliveries_from_records(records), |event| {
         vec![expected_in_topic(event, topics)]
     })
 }
 
 /// Returns the record that the default route must produce for an event.
-pub(crate) fn expected_in_topic(event: &Event, topics: &Topics) -> ExpectedMessage {
+pub fn expected_in_topic(event: &Event, topics: &Topics) -> ExpectedMessage {
     ExpectedMessage {
         destination: topics.name(&event.aggregate_type),
         key: Some(event.aggregate_id.clone().into_bytes()),

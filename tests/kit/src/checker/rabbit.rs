@@ -13,7 +13,7 @@ use super::{Content, Delivery, Event, ExpectedMessage, History, Report, judge};
 use crate::support::{EXCHANGE, Message, RabbitReader};
 
 /// Converts messages to deliveries, grouped by queue. The order within each queue is kept.
-pub(crate) fn deliveries_from_messages(messages: &[Message]) -> Vec<Delivery> {
+pub fn deliveries_from_messages(messages: &[Message]) -> Vec<Delivery> {
     let mut messages: Vec<&Message> = messages.iter().collect();
     messages.sort_by_key(|message| &message.queue);
     messages.into_iter().map(delivery).collect()
@@ -21,7 +21,7 @@ pub(crate) fn deliveries_from_messages(messages: &[Message]) -> Vec<Delivery> {
 
 /// Reads until every committed event has arrived at least once in each queue that `queues` returns
 /// for it, and then drains the queues. Queues that `reader` does not consume are ignored.
-pub(crate) async fn read_expected_messages<'a>(
+pub async fn read_expected_messages<'a>(
     history: &History,
     reader: &'a mut RabbitReader,
     queues: impl Fn(&Event) -> Vec<ExpectedMessage>,
@@ -70,31 +70,24 @@ impl Drop for MissingMessages {
 
 /// Reads until every committed event has arrived in its queue of the standard layout, and then
 /// drains the queues.
-pub(crate) async fn read_queues<'a>(
-    history: &History,
-    reader: &'a mut RabbitReader,
-) -> &'a [Message] {
+pub async fn read_queues<'a>(history: &History, reader: &'a mut RabbitReader) -> &'a [Message] {
     read_expected_messages(history, reader, |event| vec![expected_in_queue(event)]).await
 }
 
 /// Checks the messages of a relay that uses the standard layout and sets the headers `id` and
 /// `eventType`.
-pub(crate) fn judge_queues(history: &History, messages: &[Message]) -> Report {
+pub fn judge_queues(history: &History, messages: &[Message]) -> Report {
     judge(history, &deliveries_from_messages(messages), |event| vec![expected_in_queue(event)])
 }
 
 /// Returns the message that an event must produce in the standard layout.
-pub(crate) fn expected_in_queue(event: &Event) -> ExpectedMessage {
+pub fn expected_in_queue(event: &Event) -> ExpectedMessage {
     expected_with_routing_key(event, &event.aggregate_type, &event.aggregate_type)
 }
 
 /// Returns the message that `queue` must receive if the event is published to [`EXCHANGE`] with
 /// `routing_key`.
-pub(crate) fn expected_with_routing_key(
-    event: &Event,
-    queue: &str,
-    routing_key: &str,
-) -> ExpectedMessage {
+pub fn expected_with_routing_key(event: &Event, queue: &str, routing_key: &str) -> ExpectedMessage {
     let headers = [
         ("id", event.id.to_string()),
         ("eventType", event.event_type.clone()),

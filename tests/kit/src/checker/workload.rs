@@ -25,27 +25,27 @@ use crate::support::{Database, Sql, is_soak, small_unless_soak};
 /// Describes what to write. The default is small, and includes concurrent writers, rollbacks and
 /// savepoints.
 #[derive(Clone, Debug)]
-pub(crate) struct Workload {
+pub struct Workload {
     /// The seed of all random choices. It is printed, so that a failure can be reproduced.
-    pub(crate) seed: u64,
+    pub seed: u64,
     /// The number of concurrent connections.
-    pub(crate) writers: usize,
+    pub writers: usize,
     /// The number of transactions per writer.
-    pub(crate) transactions: usize,
+    pub transactions: usize,
     /// The aggregate types. The default route gives each its own topic.
-    pub(crate) types: &'static [&'static str],
+    pub types: &'static [&'static str],
     /// The number of aggregates per type.
-    pub(crate) aggregates: usize,
+    pub aggregates: usize,
     /// How many rows a transaction writes for each aggregate that it touches.
-    pub(crate) rows: RangeInclusive<usize>,
+    pub rows: RangeInclusive<usize>,
     /// Unless this is 0, each writer runs one large transaction halfway through, with this many
     /// rows per aggregate.
-    pub(crate) big: usize,
+    pub big: usize,
     /// The interval between the starts of a writer's transactions. `None` means as fast as
     /// possible.
-    pub(crate) pace: Option<Duration>,
+    pub pace: Option<Duration>,
     /// Whether paced writers slow down after [`FULL_PACE_TIME`].
-    pub(crate) slows_down: bool,
+    pub slows_down: bool,
 }
 
 impl Default for Workload {
@@ -87,7 +87,7 @@ const CREATE_COUNTERS_SQL: &str = "
 impl Workload {
     /// Returns a workload that runs until it is stopped, at a pace that leaves CPU time for other
     /// tests.
-    pub(crate) fn endless() -> Self {
+    pub fn endless() -> Self {
         Self {
             transactions: usize::MAX,
             rows: 1..=6,
@@ -98,7 +98,7 @@ impl Workload {
 
     /// Starts the writers on the table `outbox`. Their sequence numbers continue those of any
     /// earlier workload.
-    pub(crate) async fn start(&self, database: &Database) -> RunningWorkload {
+    pub async fn start(&self, database: &Database) -> RunningWorkload {
         eprintln!("{self:?}");
         database.sql().run(CREATE_COUNTERS_SQL).await;
         for aggregate_type in self.types {
@@ -125,20 +125,20 @@ impl Workload {
     }
 
     /// Runs the workload to completion.
-    pub(crate) async fn run(&self, database: &Database) -> History {
+    pub async fn run(&self, database: &Database) -> History {
         self.start(database).await.finish().await
     }
 }
 
 /// A handle to the writer tasks of a started workload.
-pub(crate) struct RunningWorkload {
+pub struct RunningWorkload {
     writers: Vec<JoinHandle<History>>,
     stop: Arc<AtomicBool>,
 }
 
 impl RunningWorkload {
     /// Waits for every writer to finish, and returns their combined history.
-    pub(crate) async fn finish(self) -> History {
+    pub async fn finish(self) -> History {
         let mut history = History::default();
         for writer in self.writers {
             history.merge(writer.await.unwrap());
@@ -147,7 +147,7 @@ impl RunningWorkload {
     }
 
     /// Stops the writers after their current transactions, and returns their combined history.
-    pub(crate) async fn stop(self) -> History {
+    pub async fn stop(self) -> History {
         self.stop.store(true, Ordering::Relaxed);
         self.finish().await
     }

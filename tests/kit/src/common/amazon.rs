@@ -19,7 +19,7 @@ use super::process::{Process, command, server_directory};
 
 /// The environment of every process that uses an emulator. It keeps them away from the real
 /// credentials of the host.
-pub(crate) const DUMMY_AWS_ENVIRONMENT: [(&str, &str); 7] = [
+pub const DUMMY_AWS_ENVIRONMENT: [(&str, &str); 7] = [
     ("AWS_ACCESS_KEY_ID", "dummy-key-id"),
     ("AWS_SECRET_ACCESS_KEY", "dummy-secret"),
     ("AWS_REGION", REGION),
@@ -30,18 +30,17 @@ pub(crate) const DUMMY_AWS_ENVIRONMENT: [(&str, &str); 7] = [
 ];
 
 /// The name of each emulator's only queue or topic.
-pub(crate) const FIFO_NAME: &str = "events.fifo";
+pub const FIFO_NAME: &str = "events.fifo";
 
 const REGION: &str = "eu-west-1";
 /// The account that owns everything in moto.
 const MOTO_ACCOUNT: &str = "123456789012";
-const CONSUMER_SCRIPT: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/amazon/consumer.py");
+const CONSUMER_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/common/amazon/consumer.py");
 const SNS_SERVER_SCRIPT: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/amazon/sns_server.py");
+    concat!(env!("CARGO_MANIFEST_DIR"), "/src/common/amazon/sns_server.py");
 
 /// An emulator and the consumer of its queue or topic. Dropping it kills both.
-pub(crate) struct Emulator {
+pub struct Emulator {
     pub port: u16,
     service: Service,
     /// The port on which the consumer hands out new messages.
@@ -54,13 +53,13 @@ pub(crate) struct Emulator {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum Service {
+pub enum Service {
     Sqs,
     Sns,
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct QueueMessage {
+pub struct QueueMessage {
     /// The `MessageGroupId`.
     pub group: String,
     /// The message attributes, keyed by their names in lowercase.
@@ -70,7 +69,7 @@ pub(crate) struct QueueMessage {
 
 impl Emulator {
     /// Starts an emulator, and waits until its queue or topic exists.
-    pub(crate) fn start(service: Service) -> Self {
+    pub fn start(service: Service) -> Self {
         let dir = server_directory();
         let port = free_port();
         let (service_name, server_command) = match service {
@@ -100,7 +99,7 @@ impl Emulator {
 
     /// Returns the settings of a sink that connects to `port`, which is that of the emulator or of
     /// a proxy for it.
-    pub(crate) fn sink_through(&self, port: u16) -> Value {
+    pub fn sink_through(&self, port: u16) -> Value {
         let endpoint = format!("http://127.0.0.1:{port}");
         let mut settings = json!({"endpoint": endpoint, "aws_iam": {"region": REGION}});
         match self.service {
@@ -113,7 +112,7 @@ impl Emulator {
     }
 
     /// Returns the settings of a route to the queue or topic.
-    pub(crate) fn route(&self) -> Value {
+    pub fn route(&self) -> Value {
         match self.service {
             Service::Sqs => json!({"queue": FIFO_NAME}),
             Service::Sns => json!({"topic": FIFO_NAME}),
@@ -122,7 +121,7 @@ impl Emulator {
 
     /// Returns every message that the emulator has accepted so far. They are in order within each
     /// message group.
-    pub(crate) async fn read_all(&mut self) -> &[QueueMessage] {
+    pub async fn read_all(&mut self) -> &[QueueMessage] {
         let response = http::exchange(self.consumer_port, "GET", "/", "").await;
         let (_code, body) = response.expect("the consumer has failed; see its log");
         self.received.extend(serde_json::from_str::<Vec<QueueMessage>>(&body).unwrap());

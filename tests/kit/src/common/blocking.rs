@@ -7,16 +7,16 @@ use tokio::runtime::Runtime;
 
 use super::Result;
 
-pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+pub static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(crate) fn pause_ms(milliseconds: u64) {
+pub fn pause_ms(milliseconds: u64) {
     RUNTIME.block_on(async { tokio::time::sleep(Duration::from_millis(milliseconds)).await });
 }
 
 /// Blocks until `request` completes. It fails instead of hanging if the server never answers.
-pub(crate) fn wait<T, E: std::fmt::Debug>(
+pub fn wait<T, E: std::fmt::Debug>(
     request: impl Future<Output = std::result::Result<T, E>>,
 ) -> Result<T> {
     let with_timeout = async { tokio::time::timeout(REQUEST_TIMEOUT, request).await };

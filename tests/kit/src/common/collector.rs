@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
-pub(crate) struct MockCollector {
+pub struct MockCollector {
     pub url: String,
     pub requests: Arc<Mutex<Vec<Request<Bytes>>>>,
     task: JoinHandle<()>,
@@ -22,12 +22,12 @@ pub(crate) struct MockCollector {
 
 impl MockCollector {
     /// Starts a collector that answers with 200 and an empty body.
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         Self::start_with_response("").await
     }
 
     /// Starts a collector that answers with 200 and `response` as the body.
-    pub(crate) async fn start_with_response(response: &'static str) -> Self {
+    pub async fn start_with_response(response: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));

@@ -10,33 +10,28 @@ use tokio::time::timeout;
 
 /// The variable with which a test build of the relay takes [`TOKEN`] as the token that it keeps in
 /// memory. Commands still use the stored one.
-pub(crate) const TOKEN_VARIABLE: &str = "PGOUTBOX_TEST_TOKEN";
-pub(crate) const TOKEN: &str = "token-of-the-tests";
+pub const TOKEN_VARIABLE: &str = "PGOUTBOX_TEST_TOKEN";
+pub const TOKEN: &str = "token-of-the-tests";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends `GET path`, with a timeout.
-pub(crate) async fn get(port: u16, path: &str) -> Option<(u16, String)> {
+pub async fn get(port: u16, path: &str) -> Option<(u16, String)> {
     timeout(REQUEST_TIMEOUT, exchange(port, "GET", path, "")).await.ok()?
 }
 
 /// Sends `POST path` with a JSON body, with a timeout.
-pub(crate) async fn post(port: u16, path: &str, json: &str) -> Option<(u16, String)> {
+pub async fn post(port: u16, path: &str, json: &str) -> Option<(u16, String)> {
     timeout(REQUEST_TIMEOUT, exchange(port, "POST", path, json)).await.ok()?
 }
 
 /// Sends a request with any method, without a timeout. `json` is its body, and may be empty.
-pub(crate) async fn exchange(
-    port: u16,
-    method: &str,
-    path: &str,
-    json: &str,
-) -> Option<(u16, String)> {
+pub async fn exchange(port: u16, method: &str, path: &str, json: &str) -> Option<(u16, String)> {
     exchange_with_token(port, Some(TOKEN), method, path, json).await
 }
 
 /// Like [`exchange`], with another bearer token or none.
-pub(crate) async fn exchange_with_token(
+pub async fn exchange_with_token(
     port: u16,
     token: Option<&str>,
     method: &str,

@@ -12,7 +12,7 @@ const EXCERPT_ERROR_LINES: usize = 10;
 
 /// Returns the last lines of `log`, preceded by the last error lines before them. Java stack frames
 /// are left out, because they would displace the exception.
-pub(crate) fn excerpt(log: &str) -> String {
+pub fn excerpt(log: &str) -> String {
     let lines: Vec<_> = log.lines().filter(|line| !line.starts_with("\tat ")).collect();
     let (head, tail) = lines.split_at(lines.len().saturating_sub(EXCERPT_TAIL_LINES));
     let is_error = |line: &&str| ERROR_WORDS.iter().any(|word| line.contains(word));
@@ -22,14 +22,14 @@ pub(crate) fn excerpt(log: &str) -> String {
 }
 
 /// Returns the log directory of the current test, whose name the test harness gives to its thread.
-pub(crate) fn directory() -> PathBuf {
-    let default = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("test-logs");
+pub fn directory() -> PathBuf {
+    let default = || super::repo_path("target/test-logs");
     let root = env::var_os("PGOUTBOX_TEST_LOGS").map_or_else(default, PathBuf::from);
     root.join(thread::current().name().unwrap_or("unnamed").replace("::", "."))
 }
 
 /// Saves a log and prints its path. Never panics, because it runs while a test unwinds.
-pub(crate) fn save(name: &str, log: &str) {
+pub fn save(name: &str, log: &str) {
     let path = directory().join(format!("{name}.log"));
     match fs::create_dir_all(directory()).and_then(|()| fs::write(&path, log)) {
         Ok(()) => eprintln!("full log: {}", path.display()),

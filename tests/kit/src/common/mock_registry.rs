@@ -18,7 +18,7 @@ use tokio::task::{JoinHandle, JoinSet};
 /// The registry's error code for an unknown subject.
 const SUBJECT_NOT_FOUND: u32 = 40401;
 
-pub(crate) struct MockRegistry {
+pub struct MockRegistry {
     pub url: String,
     state: Arc<Mutex<RegistryState>>,
     task: JoinHandle<()>,
@@ -38,7 +38,7 @@ struct RegistryState {
 }
 
 impl MockRegistry {
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let state = Arc::new(Mutex::new(RegistryState::default()));
@@ -66,13 +66,13 @@ impl MockRegistry {
 
     /// Adds a version to `subject`, and returns its schema ID. IDs count from 1. `schema_type` is
     /// `AVRO` or `JSON`.
-    pub(crate) fn register(&self, subject: &str, schema_type: &str, schema: &Value) -> u32 {
+    pub fn register(&self, subject: &str, schema_type: &str, schema: &Value) -> u32 {
         self.register_with(subject, schema, json!({"schemaType": schema_type}))
     }
 
     /// Like `register`, but `version` has further members of the API's response, such as
     /// `references` or `ruleSet`.
-    pub(crate) fn register_with(&self, subject: &str, schema: &Value, mut version: Value) -> u32 {
+    pub fn register_with(&self, subject: &str, schema: &Value, mut version: Value) -> u32 {
         let RegistryState { subjects, last_id, .. } = &mut *self.state.lock();
         let versions = subjects.entry(subject.to_owned()).or_default();
         *last_id += 1;
@@ -85,32 +85,32 @@ impl MockRegistry {
     }
 
     /// Adds an Avro version with an encryption rule to `subject`, and returns its schema ID.
-    pub(crate) fn register_encrypted(&self, subject: &str, schema: &Value) -> u32 {
+    pub fn register_encrypted(&self, subject: &str, schema: &Value) -> u32 {
         let rule = json!({"name": "protect", "type": "ENCRYPT"});
         self.register_with(subject, schema, json!({"ruleSet": {"domainRules": [rule]}}))
     }
 
-    pub(crate) fn delete_latest(&self, subject: &str) {
+    pub fn delete_latest(&self, subject: &str) {
         self.state.lock().subjects.get_mut(subject).unwrap().pop();
     }
 
     /// Answers the next `count` requests for `path` with 429, and a `Retry-After` of 1 s.
-    pub(crate) fn throttle(&self, path: &str, count: u32) {
+    pub fn throttle(&self, path: &str, count: u32) {
         self.state.lock().throttled.insert(path.to_owned(), count);
     }
 
     /// Answers the requests for exactly `target`, including its query string, with `status` and the
     /// registry's error body.
-    pub(crate) fn reject(&self, target: &str, status: u16) {
+    pub fn reject(&self, target: &str, status: u16) {
         self.state.lock().rejected.insert(target.to_owned(), status);
     }
 
-    pub(crate) fn request_count(&self, path: &str) -> usize {
+    pub fn request_count(&self, path: &str) -> usize {
         self.state.lock().requested_paths.iter().filter(|requested| *requested == path).count()
     }
 
     /// Starts or ends an outage, during which every request gets 503.
-    pub(crate) fn set_down(&self, is_down: bool) {
+    pub fn set_down(&self, is_down: bool) {
         self.state.lock().is_down = is_down;
     }
 }

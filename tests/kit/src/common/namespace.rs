@@ -8,19 +8,19 @@ use super::Result;
 use super::process::try_run;
 
 #[derive(Debug)]
-pub(crate) struct Namespace {
+pub struct Namespace {
     /// The name of the namespace, and of the veth device outside it.
-    pub(crate) name: String,
+    pub name: String,
     /// The IP address inside the namespace. Both addresses are from the range for benchmarks (RFC
     /// 2544).
-    pub(crate) inner_address: String,
+    pub inner_address: String,
     /// The IP address of the host's end of the link.
-    pub(crate) outer_address: String,
+    pub outer_address: String,
 }
 
 impl Namespace {
     /// Creates the namespace and its link, which requires root.
-    pub(crate) fn create() -> Result<Self> {
+    pub fn create() -> Result<Self> {
         // The process ID selects the subnet, so that concurrent runs are unlikely to collide.
         let address = |host| format!("198.18.{}.{host}", process::id() % 256);
         let this = Self {

@@ -16,7 +16,7 @@ use super::received::ReceivedMessage;
 const MAX_API_ATTEMPTS: usize = 200;
 const API_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-pub(crate) struct NatsServer {
+pub struct NatsServer {
     pub port: u16,
     pub process: Process,
     _dir: TempDir,
@@ -25,7 +25,7 @@ pub(crate) struct NatsServer {
 impl NatsServer {
     /// Starts a server with JetStream, and waits until it listens. `extra_config` is appended to
     /// its configuration file.
-    pub(crate) fn start(extra_config: &str) -> Self {
+    pub fn start(extra_config: &str) -> Self {
         let dir = server_directory();
         let port = free_port();
         let store = format!("store_dir: {:?}, max_file: 8G", dir.path());
@@ -45,12 +45,12 @@ impl NatsServer {
         Self { port, process, _dir: dir }
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("nats://127.0.0.1:{}", self.port)
     }
 
     /// Connects a client for the server's streams.
-    pub(crate) async fn streams(&self) -> Streams {
+    pub async fn streams(&self) -> Streams {
         let options = ConnectOptions::new().request_timeout(Some(Duration::from_secs(2)));
         let client = Box::pin(options.connect(self.url())).await.unwrap();
         Streams(client)
@@ -58,12 +58,12 @@ impl NatsServer {
 }
 
 /// A client of JetStream's stream API.
-pub(crate) struct Streams(pub Client);
+pub struct Streams(pub Client);
 
 impl Streams {
     /// Sends a request to `$JS.API.STREAM.{method}`, and returns the response. It retries after an
     /// error, because a cluster may be electing a leader, and panics if no attempt succeeds.
-    pub(crate) async fn api(&self, method: &str, body: Value) -> Value {
+    pub async fn api(&self, method: &str, body: Value) -> Value {
         let mut answer = Value::Null;
         for _ in 0..MAX_API_ATTEMPTS {
             let response =
@@ -79,13 +79,13 @@ impl Streams {
     }
 
     /// Creates a stream with this name and these JetStream settings.
-    pub(crate) async fn create(&self, name: &str, mut settings: Value) {
+    pub async fn create(&self, name: &str, mut settings: Value) {
         settings["name"] = name.into();
         self.api(&format!("CREATE.{name}"), settings).await;
     }
 
     /// Returns the messages of `stream`, except for the first `skipped` ones.
-    pub(crate) async fn read(&self, stream: &str, skipped: usize) -> Vec<ReceivedMessage> {
+    pub async fn read(&self, stream: &str, skipped: usize) -> Vec<ReceivedMessage> {
         let info = self.api(&format!("INFO.{stream}"), json!({})).await;
         let last_seq = info["state"]["last_seq"].as_u64().unwrap();
         let first_seq = skipped as u64 + 1;

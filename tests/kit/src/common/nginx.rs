@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::port::free_port;
 use super::process::{Process, command, server_directory};
 
-pub(crate) struct Nginx {
+pub struct Nginx {
     pub port: u16,
     _process: Process,
     _dir: TempDir,
@@ -17,7 +17,7 @@ pub(crate) struct Nginx {
 impl Nginx {
     /// Starts nginx with `server` as the content of its `server` block, and waits until it listens.
     /// It uses TLS if that block names a certificate.
-    pub(crate) fn start(server: &str) -> Self {
+    pub fn start(server: &str) -> Self {
         let dir = server_directory();
         let port = free_port();
         let ssl = if server.contains("ssl_certificate") { "ssl" } else { "" };

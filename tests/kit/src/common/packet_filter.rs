@@ -13,7 +13,7 @@ use socket2::{SockFilter, SockRef, Socket};
 const DROP_PACKET: SockFilter = SockFilter::new(0x06, 0, 0, 0);
 
 #[derive(Default)]
-pub(crate) struct PacketFilter(Mutex<FilterState>);
+pub struct PacketFilter(Mutex<FilterState>);
 
 #[derive(Default)]
 struct FilterState {
@@ -24,7 +24,7 @@ struct FilterState {
 impl PacketFilter {
     /// Applies the filter to `socket` for as long as the result exists. The result is a second
     /// descriptor, so the socket also stays open for that long.
-    pub(crate) fn cover(&self, socket: &SockRef) -> io::Result<Arc<Socket>> {
+    pub fn cover(&self, socket: &SockRef) -> io::Result<Arc<Socket>> {
         let socket = Arc::new(socket.try_clone()?);
         let mut state = self.0.lock();
         // An accepted socket has inherited the filter that its listener had during the handshake,
@@ -36,7 +36,7 @@ impl PacketFilter {
     }
 
     /// Starts or stops dropping. Recent kernels allow only root to filter a TCP socket.
-    pub(crate) fn set_dropping(&self, is_dropping: bool) -> io::Result<()> {
+    pub fn set_dropping(&self, is_dropping: bool) -> io::Result<()> {
         let mut state = self.0.lock();
         for socket in state.sockets.iter().filter_map(Weak::upgrade) {
             apply(&socket, is_dropping)?;

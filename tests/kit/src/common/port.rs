@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicU16, Ordering};
 const PORTS: Range<u16> = 10_000..20_000;
 
 /// Returns a port on which nothing listens, and which this process has not handed out recently.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     free_ports(1)
 }
 
 /// Returns the first of `length` consecutive free ports.
-pub(crate) fn free_ports(length: u16) -> u16 {
+pub fn free_ports(length: u16) -> u16 {
     // Each process starts at a random offset, so that concurrent test runs rarely choose the same
     // port.
     static NEXT_OFFSET: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));

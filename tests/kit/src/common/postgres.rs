@@ -22,12 +22,12 @@ use super::process::{
 };
 
 /// The password of the superuser `postgres`.
-pub(crate) const PASSWORD: &str = "postgres";
+pub const PASSWORD: &str = "postgres";
 
 /// This statement must run in each database before an upgrade. PostgreSQL 15.20 gives each column
 /// the option `pg_attver`, which 19rc1 refuses to restore. Clearing all column options is safe,
 /// because the tests set none.
-pub(crate) const CLEAR_COLUMN_OPTIONS: &str =
+pub const CLEAR_COLUMN_OPTIONS: &str =
     "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL";
 
 /// Returns the SCRAM verifier of `password` (RFC 5803), which PostgreSQL accepts in place of a
@@ -36,7 +36,7 @@ pub(crate) const CLEAR_COLUMN_OPTIONS: &str =
 /// It makes a client hash the password once per login instead of 4,096 times, which matters because
 /// the tests log in so often. The setting `scram_iterations` has the same effect, but PostgreSQL 15
 /// lacks it.
-pub(crate) fn cheap_scram_verifier(password: &str) -> String {
+pub fn cheap_scram_verifier(password: &str) -> String {
     let iterations = NonZeroU32::MIN;
     let salt = b"a salt for tests";
     let mut salted = [0; digest::SHA256_OUTPUT_LEN];
@@ -55,22 +55,22 @@ pub(crate) fn cheap_scram_verifier(password: &str) -> String {
 
 /// A temporary directory whose subdirectory `data` is the data directory of a cluster.
 #[derive(Debug)]
-pub(crate) struct PostgresFiles {
+pub struct PostgresFiles {
     directory: TempDir,
     /// The `bin` directory of the server's PostgreSQL version.
     bin_directory: PathBuf,
     /// The network namespace in which the server runs, or `None` if it listens on loopback.
-    pub(crate) namespace: Option<Namespace>,
+    pub namespace: Option<Namespace>,
 }
 
 impl PostgresFiles {
     /// Creates the temporary directory, without a data directory.
-    pub(crate) fn empty(bin_directory: PathBuf) -> Self {
+    pub fn empty(bin_directory: PathBuf) -> Self {
         Self { directory: server_directory(), bin_directory, namespace: None }
     }
 
     /// Creates a cluster with a new system identifier. `options` are further arguments of `initdb`.
-    pub(crate) fn initdb(bin_directory: PathBuf, options: &[&str]) -> Result<Self> {
+    pub fn initdb(bin_directory: PathBuf, options: &[&str]) -> Result<Self> {
         let this = Self::empty(bin_directory);
         this.write("password", &cheap_scram_verifier(PASSWORD));
         let flags = "-D data -U postgres --pwfile=password -E UTF8 --no-locale --no-sync";
@@ -79,7 +79,7 @@ impl PostgresFiles {
     }
 
     /// Creates a cluster by copying the data directory `data`, which is much cheaper than `initdb`.
-    pub(crate) fn copy(bin_directory: PathBuf, data: &Path) -> Result<Self> {
+    pub fn copy(bin_directory: PathBuf, data: &Path) -> Result<Self> {
         let this = Self::empty(bin_directory);
         // The copy needs no `chown`. For root, `cp -a` keeps the server account as the owner. Any
         // other user is itself the server account.
@@ -87,27 +87,27 @@ impl PostgresFiles {
         Ok(this)
     }
 
-    pub(crate) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         self.namespace.as_ref().map_or("127.0.0.1", |it| &it.inner_address)
     }
 
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    pub(crate) fn data(&self) -> PathBuf {
+    pub fn data(&self) -> PathBuf {
         self.directory().join("data")
     }
 
     /// Writes a file that the server account owns. `file` is relative to the temporary directory.
-    pub(crate) fn write(&self, file: &str, text: &str) {
+    pub fn write(&self, file: &str, text: &str) {
         let path = self.directory().join(file);
         fs::write(&path, text).unwrap();
         chown_to_server_account(&path);
     }
 
     /// Returns a command that runs `program` as the server account, in the temporary directory.
-    pub(crate) fn as_owner(&self, program: impl AsRef<OsStr>) -> Command {
+    pub fn as_owner(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = server_command(program);
         command.current_dir(self.directory());
         command
@@ -115,12 +115,12 @@ impl PostgresFiles {
 
     /// Returns a command like [`Self::as_owner`] for a program of this PostgreSQL version, such as
     /// `pg_ctl`.
-    pub(crate) fn tool(&self, name: &str) -> Command {
+    pub fn tool(&self, name: &str) -> Command {
         self.as_owner(self.bin_directory.join(name))
     }
 
     /// Starts the server, without waiting until it is ready.
-    pub(crate) fn launch(&self, arguments: &[&str], log: &Path) -> Process {
+    pub fn launch(&self, arguments: &[&str], log: &Path) -> Process {
         let mut command = match &self.namespace {
             Some(namespace) => {
                 server_command_in_namespace(&namespace.name, self.bin_directory.join("postgres"))
@@ -132,7 +132,7 @@ impl PostgresFiles {
     }
 
     /// Runs `pg_upgrade` from a stopped server into this new cluster.
-    pub(crate) fn upgrade_from(&self, old: &Self) -> Result {
+    pub fn upgrade_from(&self, old: &Self) -> Result {
         let mut upgrade = self.tool("pg_upgrade");
         upgrade.arg("-b").arg(&old.bin_directory).arg("-d").arg(old.data());
         upgrade.arg("-B").arg(&self.bin_directory).arg("-D").arg(self.data());

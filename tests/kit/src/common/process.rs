@@ -33,7 +33,7 @@ const POLL_INTERVAL_MS: u64 = 10;
 /// A child process, which is killed when it is dropped. If the test is panicking, its log is saved
 /// first.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub struct Process {
     child: Child,
     /// The file that receives the process's output, if there is one.
     log: Option<PathBuf>,
@@ -44,7 +44,7 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts `command`, and appends its standard output and standard error to the file `log`.
-    pub(crate) fn start(mut command: Command, log: &Path) -> Self {
+    pub fn start(mut command: Command, log: &Path) -> Self {
         let log_start = log::read(log).len();
         let output = File::options().create(true).append(true).open(log).unwrap();
         command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
@@ -52,22 +52,22 @@ impl Process {
     }
 
     /// Takes over a child that was started elsewhere.
-    pub(crate) fn new(child: Child) -> Self {
+    pub fn new(child: Child) -> Self {
         Self { child, log: None, log_start: 0 }
     }
 
     /// Writes `text` to the process's standard input, which must be a pipe and stays open.
-    pub(crate) fn write(&mut self, text: &str) {
+    pub fn write(&mut self, text: &str) {
         self.child.stdin.as_mut().unwrap().write_all(text.as_bytes()).unwrap();
     }
 
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// Sends a signal, given by its name without `SIG`. `CONT` is repeated until the process is no
     /// longer stopped (state `T`), and `STOP` returns only once it is.
-    pub(crate) fn signal(&self, signal: &str) {
+    pub fn signal(&self, signal: &str) {
         send_signal(self.pid(), signal);
         while signal == "CONT" && self.state() == Some('T') {
             send_signal(self.pid(), signal);
@@ -80,19 +80,19 @@ impl Process {
     }
 
     /// Sends a signal, and returns whether the process was still running to receive it.
-    pub(crate) fn try_signal(&mut self, signal: Signal) -> bool {
+    pub fn try_signal(&mut self, signal: Signal) -> bool {
         self.is_running() && kill_process(Pid::from_child(&self.child), signal).is_ok()
     }
 
     /// Waits until `port` accepts connections. Panics with the process's output if it exits first.
-    pub(crate) fn wait_for_port(&mut self, port: u16) {
+    pub fn wait_for_port(&mut self, port: u16) {
         while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
             assert!(self.is_running(), "{}", self.output().1);
             std::thread::park_timeout(Duration::from_millis(POLL_INTERVAL_MS));
         }
     }
 
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.exit_status().is_none()
     }
 
@@ -105,12 +105,12 @@ impl Process {
     }
 
     /// Returns the exit status, or `None` while the process is running.
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
     /// Waits at most `milliseconds` for the process to exit. Returns `None` if it is still running.
-    pub(crate) fn wait_for_exit(&mut self, milliseconds: u64) -> Option<ExitStatus> {
+    pub fn wait_for_exit(&mut self, milliseconds: u64) -> Option<ExitStatus> {
         let deadline = Instant::now() + Duration::from_millis(milliseconds);
         while self.is_running() && Instant::now() < deadline {
             pause_ms(POLL_INTERVAL_MS);
@@ -119,20 +119,20 @@ impl Process {
     }
 
     /// Returns the path of the log, and what the process has written there since it started.
-    pub(crate) fn output(&self) -> (&Path, String) {
+    pub fn output(&self) -> (&Path, String) {
         let path = self.log.as_deref().expect("this process has no log");
         (path, log::read(path).split_off(self.log_start))
     }
 
     /// Saves the whole log among the current test's logs, including the output of earlier starts.
-    pub(crate) fn save_log(&self) {
+    pub fn save_log(&self) {
         let (path, _) = self.output();
         log::save(&format!("server-{}", self.pid()), &log::read(path));
     }
 
     /// Returns the whole seconds of CPU time that the process has used. Tests take an increase as a
     /// sign of progress, because an idle process needs a long time to add a second.
-    pub(crate) fn cpu_seconds(&self) -> u64 {
+    pub fn cpu_seconds(&self) -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
         // The program's name in parentheses may contain anything. User and system time are the 12th
         // and 13th field after it.
@@ -143,7 +143,7 @@ impl Process {
 
     /// Sends SIGKILL to the process and its children, and waits for the process. PostgreSQL's
     /// children would otherwise hold its shared memory for a moment longer.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         if self.exit_status().is_some() {
             return;
         }
@@ -194,7 +194,7 @@ fn spawn(command: Command) -> Child {
 }
 
 /// Sends the signal with this name, and ignores the error if the process has already exited.
-pub(crate) fn send_signal(pid: u32, name: &str) {
+pub fn send_signal(pid: u32, name: &str) {
     let signal = match name {
         "CONT" => Signal::CONT,
         "HUP" => Signal::HUP,
@@ -208,7 +208,7 @@ pub(crate) fn send_signal(pid: u32, name: &str) {
 }
 
 /// Returns the pids of the current children of all the process's threads.
-pub(crate) fn children_of(pid: u32) -> Vec<u32> {
+pub fn children_of(pid: u32) -> Vec<u32> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let lists = threads.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
     let list = lists.collect::<Vec<_>>().join(" ");
@@ -216,13 +216,13 @@ pub(crate) fn children_of(pid: u32) -> Vec<u32> {
 }
 
 /// Returns the bytes of resident memory that only this process maps.
-pub(crate) fn private_memory(pid: u32) -> u64 {
+pub fn private_memory(pid: u32) -> u64 {
     sum_memory_fields(pid, &["Private_Clean", "Private_Dirty"])
 }
 
 /// Returns the proportional set size (PSS) of a process in bytes, in which a shared page is divided
 /// among the processes that map it.
-pub(crate) fn proportional_memory(pid: u32) -> u64 {
+pub fn proportional_memory(pid: u32) -> u64 {
     sum_memory_fields(pid, &["Pss"])
 }
 
@@ -239,7 +239,7 @@ fn sum_memory_fields(pid: u32, fields: &[&str]) -> u64 {
 ///
 /// A killed test cannot delete the directory. The script `dev/with-services`, which runs the tests,
 /// then deletes their whole `TMPDIR`.
-pub(crate) fn server_directory() -> TempDir {
+pub fn server_directory() -> TempDir {
     let dir = tempfile::Builder::new().prefix("pgoutbox.").tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     chown_to_server_account(dir.path());
@@ -247,7 +247,7 @@ pub(crate) fn server_directory() -> TempDir {
 }
 
 /// Makes the server account the owner of `path`.
-pub(crate) fn chown_to_server_account(path: &Path) {
+pub fn chown_to_server_account(path: &Path) {
     if let Some((uid, gid)) = server_account() {
         chown(path, Some(uid), Some(gid)).unwrap();
     }
@@ -255,7 +255,7 @@ pub(crate) fn chown_to_server_account(path: &Path) {
 
 /// Returns a wrapper command to which a program is appended. That program is killed when the thread
 /// that started it ends.
-pub(crate) fn launcher() -> Command {
+pub fn launcher() -> Command {
     let mut command = Command::new("setpriv");
     // The program gets its own process group, because tests suspend processes. If a group with a
     // suspended process becomes orphaned, the kernel sends SIGHUP to all its members, which
@@ -265,14 +265,14 @@ pub(crate) fn launcher() -> Command {
 }
 
 /// Returns a command for `program`, which is killed when the thread that started it ends.
-pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
+pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = launcher();
     command.arg(program);
     command
 }
 
 /// Returns a [`command`] that runs as the server account.
-pub(crate) fn server_command(program: impl AsRef<OsStr>) -> Command {
+pub fn server_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = command(program);
     if let Some((uid, gid)) = server_account() {
         command.uid(uid).gid(gid);
@@ -289,7 +289,7 @@ pub(crate) fn server_command(program: impl AsRef<OsStr>) -> Command {
 
 /// Returns a [`command`] that runs as the server account in a network namespace. Only root may
 /// enter one, so `nsenter` changes the account afterwards.
-pub(crate) fn server_command_in_namespace(namespace: &str, program: impl AsRef<OsStr>) -> Command {
+pub fn server_command_in_namespace(namespace: &str, program: impl AsRef<OsStr>) -> Command {
     let inner = command(program);
     let (uid, gid) = server_account().unwrap();
     let mut command = Command::new("nsenter");
@@ -307,13 +307,13 @@ pub(crate) fn server_command_in_namespace(namespace: &str, program: impl AsRef<O
 /// # Panics
 ///
 /// Panics with the command's output if it fails.
-pub(crate) fn run(command: &mut Command) -> String {
+pub fn run(command: &mut Command) -> String {
     try_run(command).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Runs a command to completion, and returns its standard output. An error also includes its
 /// standard error.
-pub(crate) fn try_run(command: &mut Command) -> Result<String> {
+pub fn try_run(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().map_err(|e| format!("{command:?}: {e}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {

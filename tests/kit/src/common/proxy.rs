@@ -51,7 +51,7 @@ impl Mode {
 }
 
 /// A proxy that runs on the Tokio runtime that started it, until it is dropped.
-pub(crate) struct Proxy {
+pub struct Proxy {
     ports: Ports,
     /// The port that replaces `ports.upstream` for new connections, if any.
     redirection: Arc<Mutex<Option<u16>>>,
@@ -78,18 +78,18 @@ struct Ports {
 
 impl Proxy {
     /// Starts a proxy on a free port, which forwards to `127.0.0.1:upstream`.
-    pub(crate) async fn start(upstream: u16) -> Self {
+    pub async fn start(upstream: u16) -> Self {
         Self::start_at(free_port(), upstream).await
     }
 
     /// Starts a proxy on the port `listen`, which forwards to `127.0.0.1:upstream`.
-    pub(crate) async fn start_at(listen: u16, upstream: u16) -> Self {
+    pub async fn start_at(listen: u16, upstream: u16) -> Self {
         Self::new(Ports { listen, upstream, replaces_advertised: false }).await
     }
 
     /// Starts a proxy for a Kafka broker. It rewrites the broker's advertised port, so that clients
     /// keep using the proxy.
-    pub(crate) async fn start_for_broker(upstream: u16) -> Self {
+    pub async fn start_for_broker(upstream: u16) -> Self {
         Self::new(Ports { listen: free_port(), upstream, replaces_advertised: true }).await
     }
 
@@ -109,74 +109,74 @@ impl Proxy {
         this
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.ports.listen
     }
 
     /// Stops all traffic without closing any connection. Returns `false` if the proxy was already
     /// frozen.
-    pub(crate) fn freeze(&self) -> bool {
+    pub fn freeze(&self) -> bool {
         self.mode.send_replace(Mode::Freeze) != Mode::Freeze
     }
 
     /// Stops the traffic of the existing connections without closing them. New connections work.
-    pub(crate) fn freeze_existing(&self) {
+    pub fn freeze_existing(&self) {
         self.mode.send_replace(Mode::FreezeOlderThan(Instant::now()));
     }
 
-    pub(crate) fn slow_down(&self, delay: Duration) {
+    pub fn slow_down(&self, delay: Duration) {
         self.mode.send_replace(Mode::Slow(delay));
     }
 
     /// Limits the rate at which each connection forwards requests.
-    pub(crate) fn limit_bandwidth(&self, bytes_per_second: usize) {
+    pub fn limit_bandwidth(&self, bytes_per_second: usize) {
         self.mode.send_replace(Mode::Narrow(bytes_per_second));
     }
 
-    pub(crate) fn limit_connections(&self, count: usize) {
+    pub fn limit_connections(&self, count: usize) {
         self.mode.send_replace(Mode::Limit(count));
     }
 
     /// Forwards new connections to `127.0.0.1:upstream`, as a load balancer does after a failover.
     /// The existing ones keep their server.
-    pub(crate) fn redirect(&self, upstream: u16) {
+    pub fn redirect(&self, upstream: u16) {
         *self.redirection.lock() = Some(upstream);
     }
 
     /// Closes the existing connections.
-    pub(crate) fn reset(&self) {
+    pub fn reset(&self) {
         self.resets.send_replace(());
     }
 
     /// Closes every connection, and closes each new one as soon as it is accepted.
-    pub(crate) fn cut(&self) {
+    pub fn cut(&self) {
         self.mode.send_replace(Mode::Cut);
         self.reset();
     }
 
     /// Lets everything through again, including what was held up.
-    pub(crate) fn resume(&self) {
+    pub fn resume(&self) {
         self.mode.send_replace(Mode::Pass);
     }
 
     /// Starts or stops dropping the clients' packets. Unlike in a freeze, the proxy does not
     /// receive what a client sends meanwhile, so the client can still discard that.
-    pub(crate) fn set_dropping_packets(&self, is_dropping: bool) -> io::Result<()> {
+    pub fn set_dropping_packets(&self, is_dropping: bool) -> io::Result<()> {
         self.packet_filter.set_dropping(is_dropping)
     }
 
     /// Starts to record what the clients send.
-    pub(crate) fn record_requests(&self) {
+    pub fn record_requests(&self) {
         *self.recorded.lock() = Some(Requests::new());
     }
 
     /// Ends the recording, and returns it.
-    pub(crate) fn take_recorded_requests(&self) -> Requests {
+    pub fn take_recorded_requests(&self) -> Requests {
         self.recorded.lock().take().unwrap_or_default()
     }
 
     /// Closes every connection, and refuses new ones until [`Proxy::listen`].
-    pub(crate) async fn close(&mut self) {
+    pub async fn close(&mut self) {
         if let Some(task) = self.task.take() {
             task.abort();
             task.await.ok();
@@ -184,7 +184,7 @@ impl Proxy {
     }
 
     /// Binds the proxy's port, and starts to accept connections.
-    pub(crate) async fn listen(&mut self) {
+    pub async fn listen(&mut self) {
         let listener = TcpListener::bind(("127.0.0.1", self.ports.listen)).await.unwrap();
         let ports = self.ports;
         let redirection = Arc::clone(&self.redirection);
@@ -327,7 +327,7 @@ impl ProxiedConnection {
 }
 
 /// Replaces a Kafka broker's loopback address in its responses with that of a proxy.
-pub(crate) fn replace_advertised_port(bytes: &mut [u8], broker_port: u16, proxy_port: u16) {
+pub fn replace_advertised_port(bytes: &mut [u8], broker_port: u16, proxy_port: u16) {
     // In Kafka's protocol, the host is followed by the port as a 32-bit integer, whose upper two
     // bytes are zero.
     let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();

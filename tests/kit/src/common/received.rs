@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-pub(crate) struct ReceivedMessage {
+pub struct ReceivedMessage {
     /// The NATS subject, or the path and query of the HTTP request.
     pub destination: String,
     /// The header values, keyed by their names in lowercase.

@@ -9,6 +9,8 @@ use std::env;
 use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
+use crate::common::repo_path;
+
 /// Servers are started on demand only if this environment variable is set, as `dev/test` does. In
 /// any other run, nothing would stop them afterwards.
 const ON_DEMAND_VARIABLE: &str = "PGOUTBOX_SERVICES_ON_DEMAND";
@@ -23,7 +25,7 @@ struct Started {
 
 /// Returns a variable that `dev/services env` prints while `service` runs, such as `KAFKA_BROKERS`
 /// for `kafka`.
-pub(crate) fn address(service: &'static str, variable: &str) -> String {
+pub fn address(service: &'static str, variable: &str) -> String {
     static STARTED: LazyLock<Mutex<Started>> = LazyLock::new(Mutex::default);
 
     if env::var_os(ON_DEMAND_VARIABLE).is_none() {
@@ -46,7 +48,7 @@ pub(crate) fn address(service: &'static str, variable: &str) -> String {
 
 /// Runs `dev/services` with these arguments, and returns its standard output.
 fn run_services(arguments: &[&str]) -> String {
-    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/dev/services"));
+    let mut command = Command::new(repo_path("dev/services"));
     command.args(arguments).stdin(Stdio::null());
     let output = command.output().expect("dev/services could not be started");
     let errors = String::from_utf8_lossy(&output.stderr);

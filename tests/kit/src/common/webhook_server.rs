@@ -20,13 +20,13 @@ use tokio::time::Instant;
 use super::nginx::Nginx;
 use super::received::ReceivedMessage;
 
-pub(crate) const SIGNING_SECRET: &str = "whsec_dGhlIHNpZ25pbmcgc2VjcmV0IG9mIHRoZSB0ZXN0cw==";
+pub const SIGNING_SECRET: &str = "whsec_dGhlIHNpZ25pbmcgc2VjcmV0IG9mIHRoZSB0ZXN0cw==";
 
 /// A pseudo status code for [`WebhookServer::respond_with`], which leaves the request unanswered
 /// forever.
-pub(crate) const HANG: u16 = 0;
+pub const HANG: u16 = 0;
 
-pub(crate) struct WebhookServer {
+pub struct WebhookServer {
     pub nginx: Nginx,
     state: Arc<Mutex<ReceiverState>>,
     task: JoinHandle<()>,
@@ -43,7 +43,7 @@ struct ReceiverState {
 impl WebhookServer {
     /// Starts a receiver that accepts every signed request. `nginx_directives` are added to nginx's
     /// `server` block.
-    pub(crate) async fn start(nginx_directives: &str) -> Self {
+    pub async fn start(nginx_directives: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let nginx = Nginx::start(&format!(
             "{nginx_directives} location / {{ proxy_pass http://{}; }}",
@@ -69,16 +69,13 @@ impl WebhookServer {
 
     /// Sets the function that chooses each status code. Only 204 records a request as accepted, and
     /// 429 is sent with a `Retry-After` of one minute.
-    pub(crate) fn respond_with(
-        &self,
-        status: impl FnMut(&ReceivedMessage) -> u16 + Send + 'static,
-    ) {
+    pub fn respond_with(&self, status: impl FnMut(&ReceivedMessage) -> u16 + Send + 'static) {
         self.state.lock().choose_status = Box::new(status);
     }
 
     /// Accepts at most `per_second` evenly spaced requests, and answers the rest with 503, as
     /// nginx's `limit_req` does without `burst`.
-    pub(crate) fn limit_rate(&self, per_second: u32) {
+    pub fn limit_rate(&self, per_second: u32) {
         let mut next_allowed_at = Instant::now();
         self.respond_with(move |_| {
             if Instant::now() < next_allowed_at {
@@ -90,12 +87,12 @@ impl WebhookServer {
     }
 
     /// Returns the number of requests so far, including rejected ones and duplicates.
-    pub(crate) fn requests(&self) -> usize {
+    pub fn requests(&self) -> usize {
         self.state.lock().request_count
     }
 
     /// Returns the accepted requests, except for the first `skipped` ones.
-    pub(crate) fn read(&self, skipped: usize) -> Vec<ReceivedMessage> {
+    pub fn read(&self, skipped: usize) -> Vec<ReceivedMessage> {
         self.state.lock().accepted[skipped..].to_vec()
     }
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::mpsc::{Receiver, channel};
 
-pub(crate) use self::web_ui::Screen;
+pub use self::web_ui::Screen;
 use super::services::chromium;
 use super::{wait_until, wait_while_progressing, with_stall_timeout};
 use crate::common::process::{Process, run};
@@ -26,7 +26,7 @@ const MAX_TAB_PRESSES: usize = 200;
 const SHIFT_MODIFIER: u8 = 8;
 
 /// A browser with one page, at first on a laptop's screen. Dropping it kills the browser.
-pub(crate) struct Browser {
+pub struct Browser {
     /// The pipe from which the browser reads commands.
     requests: File,
     /// The responses and events that the browser has sent.
@@ -40,7 +40,7 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         let dir = TempDir::new().unwrap();
         let [requests, answers] = ["requests", "answers"].map(|name| dir.path().join(name));
         run(Command::new("mkfifo").args([&requests, &answers]));
@@ -98,7 +98,7 @@ impl Browser {
     }
 
     /// Sends a command, and returns its result. See <https://chromedevtools.github.io/devtools-protocol/>.
-    pub(crate) async fn call(&mut self, method: &str, parameters: Value) -> Value {
+    pub async fn call(&mut self, method: &str, parameters: Value) -> Value {
         self.last_request_id += 1;
         let mut request =
             json!({"id": self.last_request_id, "method": method, "params": parameters});
@@ -118,7 +118,7 @@ impl Browser {
         }
     }
 
-    pub(crate) async fn open(&mut self, url: &str) {
+    pub async fn open(&mut self, url: &str) {
         self.call("Page.navigate", json!({"url": url})).await;
         // A click on a tab would replace the token in the address before the page has taken it.
         wait_until("the page to take the token", async || {
@@ -129,7 +129,7 @@ impl Browser {
     }
 
     /// Evaluates JavaScript in the page, and returns its value. A promise is awaited.
-    pub(crate) async fn evaluate(&mut self, script: &str) -> Value {
+    pub async fn evaluate(&mut self, script: &str) -> Value {
         let parameters = json!({"expression": script, "awaitPromise": true, "returnByValue": true});
         let mut answer = self.call("Runtime.evaluate", parameters).await;
         assert!(answer["exceptionDetails"].is_null(), "{script}: {answer}");
@@ -138,7 +138,7 @@ impl Browser {
 
     /// Returns the text of the first element that matches `selector`, if there is one and it is
     /// visible.
-    pub(crate) async fn text(&mut self, selector: &str) -> Option<String> {
+    pub async fn text(&mut self, selector: &str) -> Option<String> {
         let script = format!(
             "(() => {{
                const element = document.querySelector({});
@@ -151,7 +151,7 @@ impl Browser {
 
     /// Waits until the element that matches `selector` contains all of `words`, and returns its
     /// text.
-    pub(crate) async fn wait_for(&mut self, selector: &str, words: &[&str]) -> String {
+    pub async fn wait_for(&mut self, selector: &str, words: &[&str]) -> String {
         let description = format!("`{selector}` with {words:?}");
         wait_while_progressing(&description, async || {
             let text =
@@ -163,7 +163,7 @@ impl Browser {
 
     /// Waits until the element exists, is visible and is enabled, as a user would have to, and then
     /// clicks it.
-    pub(crate) async fn click(&mut self, selector: &str) {
+    pub async fn click(&mut self, selector: &str) {
         let script = format!(
             "(() => {{
                const element = document.querySelector({});
@@ -182,13 +182,13 @@ impl Browser {
     }
 
     /// Types into the field that has the focus.
-    pub(crate) async fn type_text(&mut self, text: &str) {
+    pub async fn type_text(&mut self, text: &str) {
         self.call("Input.insertText", json!({"text": text})).await;
     }
 
     /// Moves the focus to the element with Tab or Shift+Tab. It waits whenever the element is not
     /// visible, because the page can remove it between two key presses.
-    pub(crate) async fn tab_to(&mut self, selector: &str) {
+    pub async fn tab_to(&mut self, selector: &str) {
         let locate_target = format!(
             "(() => {{
                const target = document.querySelector({});
@@ -217,12 +217,12 @@ impl Browser {
     }
 
     /// Uses a button with the keyboard alone.
-    pub(crate) async fn activate(&mut self, selector: &str) {
+    pub async fn activate(&mut self, selector: &str) {
         self.tab_to(selector).await;
         self.press_enter().await;
     }
 
-    pub(crate) async fn press_enter(&mut self) {
+    pub async fn press_enter(&mut self) {
         self.press(json!({"key": "Enter", "windowsVirtualKeyCode": 13, "text": "\r"})).await;
     }
 
@@ -234,14 +234,14 @@ impl Browser {
         }
     }
 
-    pub(crate) async fn resize(&mut self, Screen { width, height }: Screen) {
+    pub async fn resize(&mut self, Screen { width, height }: Screen) {
         let size =
             json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
         self.call("Emulation.setDeviceMetricsOverride", size).await;
     }
 
     /// Returns the visible part of the page as a PNG.
-    pub(crate) async fn screenshot(&mut self) -> Vec<u8> {
+    pub async fn screenshot(&mut self) -> Vec<u8> {
         let picture = self.call("Page.captureScreenshot", json!({"format": "png"})).await;
         BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap()
     }

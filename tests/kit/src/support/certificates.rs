@@ -18,19 +18,19 @@ use tempfile::TempDir;
 use crate::common::process::{chown_to_server_account, server_directory};
 
 /// A CA and one server certificate that it has signed. Dropping this deletes their files.
-pub(crate) struct Certificates {
+pub struct Certificates {
     dir: TempDir,
     authority: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl Certificates {
     /// Creates a CA with the common name `ca_name`, and a server certificate for `host`.
-    pub(crate) fn new(ca_name: &str, host: &str) -> Self {
+    pub fn new(ca_name: &str, host: &str) -> Self {
         Self::with_algorithm(ca_name, host, &PKCS_ECDSA_P256_SHA256)
     }
 
     /// Creates a CA and a server certificate like [`Self::new`], but the CA signs with `algorithm`.
-    pub(crate) fn with_algorithm(
+    pub fn with_algorithm(
         ca_name: &str,
         host: &str,
         algorithm: &'static SignatureAlgorithm,
@@ -49,7 +49,7 @@ impl Certificates {
 
     /// Replaces the server's certificate with one for `host` whose parameters `change` has
     /// modified, such as an expired one.
-    pub(crate) fn reissue_server_certificate(
+    pub fn reissue_server_certificate(
         &self,
         host: &str,
         change: impl FnOnce(&mut CertificateParams),
@@ -61,7 +61,7 @@ impl Certificates {
 
     /// Issues a client certificate with the common name `name`. Returns the paths of the
     /// certificate and of its key.
-    pub(crate) fn issue_client_certificate(&self, name: &str) -> (PathBuf, PathBuf) {
+    pub fn issue_client_certificate(&self, name: &str) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -72,7 +72,7 @@ impl Certificates {
 
     /// Writes an encrypted copy of the key from [`Self::issue_client_certificate`], and returns its
     /// path.
-    pub(crate) fn encrypted_client_key(&self, password: &str) -> PathBuf {
+    pub fn encrypted_client_key(&self, password: &str) -> PathBuf {
         let key = PKey::private_key_from_pem(&fs::read(self.path("client.key")).unwrap()).unwrap();
         let cipher = Cipher::aes_256_cbc();
         let pem = key.private_key_to_pem_pkcs8_passphrase(cipher, password.as_bytes()).unwrap();
@@ -80,18 +80,18 @@ impl Certificates {
         self.path("encrypted.key")
     }
 
-    pub(crate) fn ca_certificate(&self) -> PathBuf {
+    pub fn ca_certificate(&self) -> PathBuf {
         self.path("ca.pem")
     }
 
     /// Returns the path of the server's certificate.
-    pub(crate) fn certificate(&self) -> PathBuf {
+    pub fn certificate(&self) -> PathBuf {
         self.path("server.pem")
     }
 
     /// Writes the server's key and certificate to one file, as a Java PEM keystore needs them, and
     /// returns its path.
-    pub(crate) fn pem_keystore(&self) -> PathBuf {
+    pub fn pem_keystore(&self) -> PathBuf {
         let text = |path: PathBuf| fs::read_to_string(path).unwrap();
         self.write("both.key", &(text(self.key()) + &text(self.certificate())));
         self.path("both.key")
@@ -99,7 +99,7 @@ impl Certificates {
 
     /// Returns the path of the server's key, which only root and the account that runs the servers
     /// may read.
-    pub(crate) fn key(&self) -> PathBuf {
+    pub fn key(&self) -> PathBuf {
         self.path("server.key")
     }
 

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use pgoutbox::internals::lsn::Lsn;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::common::postgres::cheap_scram_verifier;
+use crate::support::Lsn;
 
 /// The address of a PostgreSQL server, and the credentials of its administrator.
 #[derive(Clone, Debug)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     config: Config,
     host: String,
     port: u16,
@@ -23,7 +23,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Parses the administrator's URL, which must have exactly one TCP host.
-    pub(crate) fn new(url: &str) -> Self {
+    pub fn new(url: &str) -> Self {
         let mut config: Config = url.parse().unwrap();
         config.connect_timeout(Duration::from_secs(5));
         let host = match config.get_hosts() {
@@ -39,18 +39,18 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// Returns the URL with which the administrator connects to `database`.
-    pub(crate) fn url(&self, database: &str) -> String {
+    pub fn url(&self, database: &str) -> String {
         let Self { host, port, user, password, .. } = self;
         format!("postgres://{user}:{password}@{host}:{port}/{database}")
     }
 
     /// Returns the URL with which `role` connects to `database`.
-    pub(crate) fn url_for_role(&self, role: &str, password: &str, database: &str) -> String {
+    pub fn url_for_role(&self, role: &str, password: &str, database: &str) -> String {
         let Self { host, port, .. } = self;
         format!("postgres://{role}:{password}@{host}:{port}/{database}")
     }
@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     /// Connects as the administrator.
-    pub(crate) async fn connect(&self, database: &str) -> Sql {
+    pub async fn connect(&self, database: &str) -> Sql {
         match self.try_connect(database).await {
             Ok(sql) => sql,
             Err(error) => panic!("{database} at port {}: {error:?}", self.port),
@@ -76,7 +76,7 @@ impl Cluster {
     }
 
     /// Connects as the administrator, and returns the error if that fails.
-    pub(crate) async fn try_connect(&self, database: &str) -> Result<Sql, tokio_postgres::Error> {
+    pub async fn try_connect(&self, database: &str) -> Result<Sql, tokio_postgres::Error> {
         let mut config = self.config.clone();
         let (client, connection) =
             config.dbname(database).application_name("pgoutbox tests").connect(NoTls).await?;
@@ -87,14 +87,14 @@ impl Cluster {
 
 /// An SQL connection of the administrator.
 #[derive(Debug)]
-pub(crate) struct Sql(Client);
+pub struct Sql(Client);
 
 /// A query that takes longer than this fails the test, because the server is assumed to hang.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Sql {
     /// Runs one or more statements, separated by semicolons.
-    pub(crate) async fn run(&self, statements: &str) {
+    pub async fn run(&self, statements: &str) {
         match timeout(QUERY_TIMEOUT, self.0.batch_execute(statements)).await.unwrap() {
             Ok(()) => {}
             Err(error) => panic!("{statements}: {error:?}"),
@@ -103,18 +103,18 @@ impl Sql {
 
     /// Changes a server setting and requests a reload. The server applies it asynchronously,
     /// shortly afterwards.
-    pub(crate) async fn alter_system(&self, setting: &str, value: &str) {
+    pub async fn alter_system(&self, setting: &str, value: &str) {
         self.run(&format!("ALTER SYSTEM SET {setting} = '{value}'")).await;
         self.run("SELECT pg_reload_conf()").await;
     }
 
     /// Runs statements without a timeout, and returns their error instead of panicking.
-    pub(crate) async fn try_run(&self, statements: &str) -> Result<(), tokio_postgres::Error> {
+    pub async fn try_run(&self, statements: &str) -> Result<(), tokio_postgres::Error> {
         self.0.batch_execute(statements).await
     }
 
     /// Returns the rows of `query` in PostgreSQL's text format, with `None` for NULL.
-    pub(crate) async fn rows(&self, query: &str) -> Vec<Vec<Option<String>>> {
+    pub async fn rows(&self, query: &str) -> Vec<Vec<Option<String>>> {
         let messages = match timeout(QUERY_TIMEOUT, self.0.simple_query(query)).await.unwrap() {
             Ok(messages) => messages,
             Err(error) => panic!("{query}: {error:?}"),
@@ -129,25 +129,25 @@ impl Sql {
     }
 
     /// Returns the first column of the first row, or `None` if it is NULL or there is no row.
-    pub(crate) async fn value(&self, query: &str) -> Option<String> {
+    pub async fn value(&self, query: &str) -> Option<String> {
         let first_row = self.rows(query).await.into_iter().next()?;
         first_row.into_iter().next()?
     }
 
     /// Returns the first column of the first row as an LSN.
-    pub(crate) async fn lsn(&self, query: &str) -> Lsn {
+    pub async fn lsn(&self, query: &str) -> Lsn {
         self.value(query).await.unwrap_or_else(|| panic!("{query}: nothing")).parse().unwrap()
     }
 
     /// Terminates this connection's backend. Any later query fails.
-    pub(crate) async fn terminate(&self) {
+    pub async fn terminate(&self) {
         // The statement fails if it works, because the server closes the connection.
         let ended = self.try_run("SELECT pg_terminate_backend(pg_backend_pid())").await;
         assert!(ended.is_err(), "the connection is still there");
     }
 
     /// Returns the underlying client, for statements with parameters.
-    pub(crate) fn client(&mut self) -> &mut Client {
+    pub fn client(&mut self) -> &mut Client {
         &mut self.0
     }
 }

@@ -7,13 +7,13 @@
 use std::collections::HashSet;
 use std::thread;
 
-use pgoutbox::internals::lsn::Lsn;
 use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 
 use super::cluster::Sql;
 use super::{Cluster, Server, wait_until, wait_while_progressing};
 use crate::common::postgres::cheap_scram_verifier;
+use crate::support::Lsn;
 
 /// The password of every test's role.
 const PASSWORD: &str = "relay";
@@ -28,7 +28,7 @@ const CREATE_OUTBOX_SQL: &str = "
 /// A new database. On a shared server, dropping this value drops the database, its slots and its
 /// role. A private server, which a test starts for itself, is discarded as a whole instead.
 #[derive(Debug)]
-pub(crate) struct Database {
+pub struct Database {
     cluster: Cluster,
     is_on_shared_server: bool,
     /// The name of the database, and of the relay's role, slot and publication. It is unique,
@@ -39,22 +39,22 @@ pub(crate) struct Database {
 
 /// The server's view of a replication connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Walsender {
-    pub(crate) pid: u32,
+pub struct Walsender {
+    pub pid: u32,
     /// The end of the WAL that the walsender has sent. Keepalives advance it too.
-    pub(crate) sent: Lsn,
+    pub sent: Lsn,
     /// When the last status update was sent, by the relay's clock.
-    pub(crate) reply_time: Option<String>,
+    pub reply_time: Option<String>,
 }
 
 impl Database {
     /// Creates a database on a shared server. `name_hint` becomes part of its name.
-    pub(crate) async fn create(server: Server, name_hint: &str) -> Self {
+    pub async fn create(server: Server, name_hint: &str) -> Self {
         Self::create_with(server, name_hint, /* options */ "").await
     }
 
     /// Creates a database on a shared server, with further `options` for `CREATE DATABASE`.
-    pub(crate) async fn create_with(server: Server, name_hint: &str, options: &str) -> Self {
+    pub async fn create_with(server: Server, name_hint: &str, options: &str) -> Self {
         let cluster = server.cluster();
         cluster.make_admin_logins_cheap().await;
         let is_on_shared_server = true;
@@ -62,7 +62,7 @@ impl Database {
     }
 
     /// Creates a database on a private server.
-    pub(crate) async fn create_on(cluster: &Cluster, name_hint: &str) -> Self {
+    pub async fn create_on(cluster: &Cluster, name_hint: &str) -> Self {
         let is_on_shared_server = false;
         let no_options = "";
         Self::create_database_and_role(cluster.clone(), name_hint, is_on_shared_server, no_options)
@@ -92,42 +92,42 @@ impl Database {
     }
 
     /// The database, the role, the slot and the publication all have this name.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
-    pub(crate) fn cluster(&self) -> &Cluster {
+    pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    pub(crate) fn admin_url(&self) -> String {
+    pub fn admin_url(&self) -> String {
         self.cluster.url(&self.name)
     }
 
     /// Returns the URL of the relay's role, which owns nothing and is not a superuser.
-    pub(crate) fn relay_url(&self) -> String {
+    pub fn relay_url(&self) -> String {
         self.cluster.url_for_role(&self.name, PASSWORD, &self.name)
     }
 
     /// Returns [`Self::relay_url`] with another port, such as that of a proxy.
-    pub(crate) fn relay_url_at(&self, port: u16) -> String {
+    pub fn relay_url_at(&self, port: u16) -> String {
         let server_port = format!(":{}/", self.cluster.port());
         self.relay_url().replace(&server_port, &format!(":{port}/"))
     }
 
     /// Returns the default connection, which belongs to the administrator.
-    pub(crate) fn sql(&self) -> &Sql {
+    pub fn sql(&self) -> &Sql {
         &self.sql
     }
 
     /// Opens another connection as the administrator.
-    pub(crate) async fn connect(&self) -> Sql {
+    pub async fn connect(&self) -> Sql {
         self.cluster.connect(&self.name).await
     }
 
     /// Replaces the default connection, for example after a restart. It waits until the server
     /// accepts connections.
-    pub(crate) async fn reconnect(&mut self) {
+    pub async fn reconnect(&mut self) {
         let cluster = &self.cluster;
         let name = &self.name;
         self.sql = wait_until("a connection", async || cluster.try_connect(name).await.ok()).await;
@@ -135,12 +135,12 @@ impl Database {
 
     /// Closes the default connection, for which a smart shutdown would wait.
     /// [`Database::reconnect`] opens a new one.
-    pub(crate) async fn disconnect(&self) {
+    pub async fn disconnect(&self) {
         self.sql.terminate().await;
     }
 
     /// Creates the table `outbox` and a publication of its inserts.
-    pub(crate) async fn create_outbox(&self) {
+    pub async fn create_outbox(&self) {
         self.sql.run(CREATE_OUTBOX_SQL).await;
         let name = &self.name;
         let publication =
@@ -150,7 +150,7 @@ impl Database {
 
     /// Commits event number `n`. Its payload is `{"n": N}`, which is exactly how PostgreSQL prints
     /// that `jsonb` value.
-    pub(crate) async fn insert(&self, aggregate_type: &str, aggregate_id: &str, n: u32) {
+    pub async fn insert(&self, aggregate_type: &str, aggregate_id: &str, n: u32) {
         self.sql
             .run(&format!(
                 "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
@@ -160,7 +160,7 @@ impl Database {
     }
 
     /// Returns the ID of event number `n`.
-    pub(crate) async fn event_id(&self, n: u32) -> String {
+    pub async fn event_id(&self, n: u32) -> String {
         let query = format!("SELECT id FROM outbox WHERE payload->>'n' = '{n}'");
         self.sql.value(&query).await.unwrap()
     }
@@ -171,7 +171,7 @@ impl Database {
     /// that byte back, so that tests can compare the result with the end of a commit. WAL records
     /// are aligned to 8 bytes, so such a position has the remainder 7. A position that is two bytes
     /// short is returned unchanged.
-    pub(crate) async fn confirmed(&self) -> Option<Lsn> {
+    pub async fn confirmed(&self) -> Option<Lsn> {
         let query = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
              FROM pg_replication_slots WHERE slot_name = '{}'",
@@ -181,7 +181,7 @@ impl Database {
     }
 
     /// Waits until the slot's confirmed position has reached `at_least`.
-    pub(crate) async fn wait_confirmed(&self, at_least: Lsn) {
+    pub async fn wait_confirmed(&self, at_least: Lsn) {
         wait_while_progressing(&format!("the slot to reach {at_least}"), async || {
             match self.confirmed().await {
                 Some(lsn) if lsn >= at_least => Ok(lsn),
@@ -192,18 +192,18 @@ impl Database {
     }
 
     /// Drops all slots of the database, after terminating their walsenders.
-    pub(crate) async fn drop_slots(&self) {
+    pub async fn drop_slots(&self) {
         drop_slots(&self.sql, &self.name).await;
     }
 
     /// Returns the current end of the server's WAL.
-    pub(crate) async fn wal_end(&self) -> Lsn {
+    pub async fn wal_end(&self) -> Lsn {
         self.sql.lsn("SELECT pg_current_wal_lsn()").await
     }
 
     /// Returns the walsender that streams the slot, if any. One that is still creating the slot
     /// does not count.
-    pub(crate) async fn walsender(&self) -> Option<Walsender> {
+    pub async fn walsender(&self) -> Option<Walsender> {
         let query = format!(
             "SELECT r.pid, r.sent_lsn, r.reply_time FROM pg_stat_replication r
              JOIN pg_replication_slots s ON s.active_pid = r.pid
@@ -221,7 +221,7 @@ impl Database {
     /// Repeatedly calls `check` with the walsender's current state, until the relay has sent
     /// `count` further status updates. Tests use this instead of a sleep to show that a
     /// condition keeps holding.
-    pub(crate) async fn check_during_status_updates(
+    pub async fn check_during_status_updates(
         &self,
         count: usize,
         mut check: impl AsyncFnMut(Walsender),
@@ -239,7 +239,7 @@ impl Database {
     }
 
     /// Creates the witness slot, which the methods that return end LSNs require.
-    pub(crate) async fn create_witness_slot(&self) {
+    pub async fn create_witness_slot(&self) {
         let query = format!(
             "SELECT pg_create_logical_replication_slot('{}_witness', 'pgoutput')",
             self.name
@@ -249,7 +249,7 @@ impl Database {
 
     /// Returns the end LSN of every transaction that has changed a published table since the
     /// witness was created, in commit order.
-    pub(crate) async fn commit_end_lsns(&self) -> Vec<Lsn> {
+    pub async fn commit_end_lsns(&self) -> Vec<Lsn> {
         let messages = self.witness_messages_sql();
         // The first byte of a pgoutput message is its type, and `C` is Commit.
         let query = format!("SELECT lsn FROM {messages} WHERE get_byte(data, 0) = ascii('C')");
@@ -259,7 +259,7 @@ impl Database {
 
     /// Returns the ID of each event in the witness slot, with the end LSN of its transaction. The
     /// ID must be a UUID in the table's first column.
-    pub(crate) async fn event_end_lsns(&self) -> Vec<(String, Lsn)> {
+    pub async fn event_end_lsns(&self) -> Vec<(String, Lsn)> {
         let messages = self.witness_messages_sql();
         // The query pairs each Insert message with the Commit of its transaction. The UUID's 36
         // characters start at byte 14, after `I`, the relation (4 bytes), `N`, the number
@@ -282,7 +282,7 @@ impl Database {
 
     /// Runs statements in one transaction, and returns its end LSN, which it reads from the witness
     /// slot.
-    pub(crate) async fn transaction(&self, statements: &str) -> Lsn {
+    pub async fn transaction(&self, statements: &str) -> Lsn {
         let sql = &self.sql;
         sql.run("BEGIN").await;
         let xid = sql.value("SELECT pg_current_xact_id()::xid").await.unwrap();

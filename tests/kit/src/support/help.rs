@@ -2,7 +2,7 @@
 
 /// Returns the subcommands that `help` lists under `Commands:`, or under a group's heading such as
 /// `Setup commands:`.
-pub(crate) fn commands_in_help(help: &str) -> Vec<&str> {
+pub fn commands_in_help(help: &str) -> Vec<&str> {
     let mut names = Vec::new();
     let mut is_in_commands = false;
     for line in help.lines() {

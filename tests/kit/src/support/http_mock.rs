@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 /// A running mock, which stops when it is dropped.
-pub(crate) struct HttpMock {
-    pub(crate) url: String,
+pub struct HttpMock {
+    pub url: String,
     requests: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
 }
@@ -18,7 +18,7 @@ pub(crate) struct HttpMock {
 impl HttpMock {
     /// Starts the server. `respond` receives each whole request as text, and returns the status
     /// code and the body.
-    pub(crate) async fn start(respond: fn(&str) -> (u16, String)) -> Self {
+    pub async fn start(respond: fn(&str) -> (u16, String)) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));
@@ -45,7 +45,7 @@ impl HttpMock {
     }
 
     /// Returns the requests that have arrived since the last call.
-    pub(crate) fn take_requests(&self) -> Vec<String> {
+    pub fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut self.requests.lock().unwrap())
     }
 }

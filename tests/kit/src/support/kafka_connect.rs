@@ -4,7 +4,6 @@
 use std::fs;
 use std::path::Path;
 
-use pgoutbox::internals::lsn::Lsn;
 use serde_json::Value;
 use tempfile::TempDir;
 use uuid::Uuid;
@@ -14,9 +13,10 @@ use super::{wait_until, wait_while_progressing};
 use crate::common::http;
 use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
+use crate::support::Lsn;
 
 /// A worker process, which is killed when it is dropped.
-pub(crate) struct KafkaConnect {
+pub struct KafkaConnect {
     process: Process,
     port: u16,
     /// The arguments of `java`, which are kept for a restart.
@@ -27,7 +27,7 @@ pub(crate) struct KafkaConnect {
 impl KafkaConnect {
     /// Starts a standalone worker. Each of `connectors` is the configuration of one connector,
     /// including its `name`.
-    pub(crate) async fn start(brokers: &str, connectors: &[&Value]) -> Self {
+    pub async fn start(brokers: &str, connectors: &[&Value]) -> Self {
         let jvm_options = ["-Xmx2g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
         let offset_flush_interval_ms = 500;
         Self::start_with(brokers, connectors, &jvm_options, offset_flush_interval_ms).await
@@ -35,7 +35,7 @@ impl KafkaConnect {
 
     /// Starts a worker like [`Self::start`], with these JVM options and this
     /// `offset.flush.interval.ms`.
-    pub(crate) async fn start_with(
+    pub async fn start_with(
         brokers: &str,
         connectors: &[&Value],
         jvm_options: &[&str],
@@ -90,11 +90,7 @@ impl KafkaConnect {
 
     /// Waits until the connector's stored offset has reached `last`, the LSN of the last row, and
     /// then returns `None`. If the connector fails instead, this returns the reason.
-    pub(crate) async fn wait_until_sent_or_failed(
-        &self,
-        connector: &str,
-        last: Lsn,
-    ) -> Option<String> {
+    pub async fn wait_until_sent_or_failed(&self, connector: &str, last: Lsn) -> Option<String> {
         let port = self.port;
         wait_while_progressing(&format!("{connector} to send its last row"), async || {
             let get_json = async |resource: &str| -> Value {
@@ -124,7 +120,7 @@ impl KafkaConnect {
 impl KafkaConnect {
     /// Starts a worker with `exactly.once.source.support`. That needs the distributed mode, so the
     /// worker is the only member of a new group, and keeps its state in topics.
-    pub(crate) async fn start_exactly_once(
+    pub async fn start_exactly_once(
         brokers: &str,
         connectors: &[&Value],
         jvm_options: &[&str],
@@ -159,11 +155,11 @@ impl KafkaConnect {
         worker
     }
 
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.process.pid()
     }
 
-    pub(crate) async fn create_connector(&self, connector: &Value) {
+    pub async fn create_connector(&self, connector: &Value) {
         // A new worker listens before it serves its API, and before it has joined its group.
         wait_until("the worker to be healthy", async || {
             http::get(self.port, "/health").await.filter(|(code, _)| *code == 200)
@@ -175,7 +171,7 @@ impl KafkaConnect {
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 201), "{answer:?}");
     }
 
-    pub(crate) async fn delete_connector(&self, connector: &str) {
+    pub async fn delete_connector(&self, connector: &str) {
         let path = format!("/connectors/{connector}");
         let answer = self.request("DELETE", &path, /* body */ "").await;
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 204), "{answer:?}");
@@ -193,13 +189,13 @@ impl KafkaConnect {
         .await
     }
 
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.process.kill();
     }
 
     /// Restarts a killed worker with its stored offsets. A standalone one has only the connectors
     /// that it was first started with.
-    pub(crate) async fn restart(&mut self) {
+    pub async fn restart(&mut self) {
         self.process = launch(&self.arguments, self.dir.path(), self.port).await;
     }
 }

@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
-pub(crate) use self::damage::ResponseDamage;
+pub use self::damage::ResponseDamage;
 use self::produce::{Batch, ProduceRequest, ProduceResponse, TopicPartition, Version};
 use super::free_port;
 use crate::common::proxy::replace_advertised_port;
@@ -32,7 +32,7 @@ use crate::common::proxy::replace_advertised_port;
 /// The limit on a connection's unanswered requests, which is far above what a producer sends.
 const MAX_PENDING_REQUESTS: usize = 1024;
 
-pub(crate) struct KafkaProxy {
+pub struct KafkaProxy {
     state: Arc<ProxyState>,
     /// This task owns the listener and all connections.
     task: JoinHandle<()>,
@@ -40,51 +40,51 @@ pub(crate) struct KafkaProxy {
 
 /// How the proxy differs from the broker. A change applies to the requests that arrive after it.
 #[derive(Default)]
-pub(crate) struct KafkaFaults {
+pub struct KafkaFaults {
     /// The batches of the next Produce request get this error, and do not reach the broker.
-    pub(crate) next_produce_error: Option<Code>,
+    pub next_produce_error: Option<Code>,
     /// The batches of every Produce request get this error, and do not reach the broker.
-    pub(crate) produce_error: Option<Code>,
+    pub produce_error: Option<Code>,
     /// If set, those two errors apply only to the partitions with this index. A request's other
     /// batches reach the broker.
-    pub(crate) failing_partition: Option<i32>,
+    pub failing_partition: Option<i32>,
     /// The throttle time that accompanies `next_produce_error` and `produce_error`.
-    pub(crate) throttle_time_ms: i32,
+    pub throttle_time_ms: i32,
     /// A Produce request that breaks this rule is rejected as a whole.
-    pub(crate) gateway_rule: Option<GatewayRule>,
+    pub gateway_rule: Option<GatewayRule>,
     /// The response to the next Produce request with several batches is damaged in this way.
-    pub(crate) next_damage: Option<ResponseDamage>,
+    pub next_damage: Option<ResponseDamage>,
     /// New connections are offered Produce only up to this version, instead of the newest one that
     /// the proxy knows.
-    pub(crate) max_produce_version: Option<i16>,
+    pub max_produce_version: Option<i16>,
     /// The shortest time between a Produce request and its response.
-    pub(crate) produce_latency: Duration,
+    pub produce_latency: Duration,
     /// Each connection carries requests at this rate. One that the client gives up on meanwhile
     /// never reaches the broker.
-    pub(crate) request_bytes_per_second: Option<u32>,
+    pub request_bytes_per_second: Option<u32>,
     /// The broker sees each producer under a new ID, so it has no state for it and accepts any
     /// first sequence number.
-    pub(crate) has_forgotten_producers: bool,
+    pub has_forgotten_producers: bool,
     /// Produce responses have the base offset -1.
-    pub(crate) hides_offsets: bool,
+    pub hides_offsets: bool,
     /// `DescribeConfigs` is missing from the list of supported APIs.
-    pub(crate) lacks_describe_configs: bool,
+    pub lacks_describe_configs: bool,
     /// The client lacks the `DescribeConfigs` ACL on the cluster.
-    pub(crate) denies_broker_settings: bool,
+    pub denies_broker_settings: bool,
     /// The cluster ID starts like that of a Redpanda cluster.
-    pub(crate) has_redpanda_id: bool,
+    pub has_redpanda_id: bool,
     /// Each SASL login pops one error message from this list, and fails with it. Once the list is
     /// empty, every `PLAIN` login succeeds.
-    pub(crate) login_errors: Vec<&'static str>,
+    pub login_errors: Vec<&'static str>,
     /// A client must reauthenticate within this time after each login, unless it is 0.
-    pub(crate) session_lifetime_ms: i64,
+    pub session_lifetime_ms: i64,
     /// A connection is closed when its client begins a SASL handshake.
-    pub(crate) interrupts_logins: bool,
+    pub interrupts_logins: bool,
 }
 
 /// What a gateway checks in each Produce request. If the check fails, every batch of the request
 /// gets the same error, and none reaches the broker.
-pub(crate) enum GatewayRule {
+pub enum GatewayRule {
     /// A record for `topic` that contains `text` causes `INVALID_RECORD`.
     InvalidText { topic: String, text: &'static str },
     /// A batch for this topic causes `TOPIC_AUTHORIZATION_FAILED`.
@@ -96,31 +96,31 @@ pub(crate) enum GatewayRule {
 /// Statistics of the Produce requests that the proxy has received, including those that it
 /// rejected.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ProduceCounts {
-    pub(crate) requests: usize,
+pub struct ProduceCounts {
+    pub requests: usize,
     /// A request has one batch for each of its partitions.
-    pub(crate) batches: usize,
-    pub(crate) records: usize,
+    pub batches: usize,
+    pub records: usize,
     /// The requests whose response had an error for some batches, but not for all.
-    pub(crate) partly_failed_requests: usize,
+    pub partly_failed_requests: usize,
     /// The requests with several batches that broke the [`GatewayRule`].
-    pub(crate) rejected_merged_requests: usize,
-    pub(crate) max_batches_per_request: usize,
-    pub(crate) max_request_bytes: usize,
+    pub rejected_merged_requests: usize,
+    pub max_batches_per_request: usize,
+    pub max_request_bytes: usize,
     /// The most batches of one partition that were unanswered at the same time, over all
     /// connections.
-    pub(crate) max_in_flight_per_partition: usize,
+    pub max_in_flight_per_partition: usize,
     /// The most requests of any kind, not only Produce, that were unanswered on one connection at
     /// the same time.
-    pub(crate) max_in_flight_per_connection: usize,
+    pub max_in_flight_per_connection: usize,
     /// The `request.timeout.ms` of the first request.
-    pub(crate) first_timeout_ms: Option<i32>,
+    pub first_timeout_ms: Option<i32>,
 }
 
 impl KafkaProxy {
     /// Starts a proxy without faults. `broker_address` is the `host:port` of a single broker on
     /// this machine.
-    pub(crate) async fn start(broker_address: &str) -> Self {
+    pub async fn start(broker_address: &str) -> Self {
         let state = Arc::new(ProxyState {
             port: free_port(),
             broker_port: broker_address.rsplit(':').next().unwrap().parse().unwrap(),
@@ -135,34 +135,34 @@ impl KafkaProxy {
         Self { state, task }
     }
 
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.state.port)
     }
 
-    pub(crate) fn faults(&self) -> MutexGuard<'_, KafkaFaults> {
+    pub fn faults(&self) -> MutexGuard<'_, KafkaFaults> {
         self.state.faults.lock()
     }
 
-    pub(crate) fn produced(&self) -> ProduceCounts {
+    pub fn produced(&self) -> ProduceCounts {
         *self.state.counts.lock()
     }
 
     /// Returns how many Fetch requests the proxy has received.
-    pub(crate) fn fetch_count(&self) -> usize {
+    pub fn fetch_count(&self) -> usize {
         self.state.fetch_count.load(Ordering::Relaxed)
     }
 
     /// Makes [`Self::produced`] count only what arrives from now on.
-    pub(crate) fn reset_counts(&self) {
+    pub fn reset_counts(&self) {
         *self.state.counts.lock() = ProduceCounts::default();
     }
 
     /// Holds Produce responses back until they are released. Requests still reach the broker.
-    pub(crate) fn hold_responses(&self) {
+    pub fn hold_responses(&self) {
         self.state.holds_responses.send_replace(true);
     }
 
-    pub(crate) fn release_responses(&self) {
+    pub fn release_responses(&self) {
         self.state.holds_responses.send_replace(false);
     }
 }

@@ -32,42 +32,42 @@ const MAX_BATCH_ROWS: usize = 500;
 /// A connection to a keyspace. The keyspace is never dropped, because test nodes are discarded as a
 /// whole.
 #[derive(Clone)]
-pub(crate) struct Keyspace {
-    pub(crate) session: Arc<CachingSession>,
-    pub(crate) name: String,
+pub struct Keyspace {
+    pub session: Arc<CachingSession>,
+    pub name: String,
     address: String,
 }
 
 /// A row of the default outbox table.
 #[derive(Clone, Debug)]
-pub(crate) struct OutboxRow {
-    pub(crate) topic: &'static str,
-    pub(crate) partition: i32,
-    pub(crate) bucket: String,
-    pub(crate) offset: CqlTimeuuid,
-    pub(crate) key: Option<String>,
-    pub(crate) value: Option<Vec<u8>>,
+pub struct OutboxRow {
+    pub topic: &'static str,
+    pub partition: i32,
+    pub bucket: String,
+    pub offset: CqlTimeuuid,
+    pub key: Option<String>,
+    pub value: Option<Vec<u8>>,
     /// The value of the column `payload_version`.
-    pub(crate) version: i32,
-    pub(crate) headers: Vec<(&'static str, &'static str)>,
+    pub version: i32,
+    pub headers: Vec<(&'static str, &'static str)>,
 }
 
 impl OutboxRow {
-    pub(crate) const PARTITIONS: u32 = 4;
+    pub const PARTITIONS: u32 = 4;
 
     /// Creates a row with the current time, the value `n` and the key `k{key}`. The key determines
     /// the partition.
-    pub(crate) fn new(n: u32, key: u32) -> Self {
+    pub fn new(n: u32, key: u32) -> Self {
         Self::at(n, key, OffsetDateTime::now_utc())
     }
 
     /// Creates a row like [`Self::new`] whose offset is `seconds` in the past.
-    pub(crate) fn aged(n: u32, key: u32, seconds: u64) -> Self {
+    pub fn aged(n: u32, key: u32, seconds: u64) -> Self {
         Self::at(n, key, OffsetDateTime::now_utc() - Duration::from_secs(seconds))
     }
 
     /// Creates a row like [`Self::new`] whose offset and bucket have this `time`.
-    pub(crate) fn at(n: u32, key: u32, time: OffsetDateTime) -> Self {
+    pub fn at(n: u32, key: u32, time: OffsetDateTime) -> Self {
         // Build a version 1 UUID. Its lower half holds `n`, so that rows with the same time differ.
         let ticks =
             u64::try_from(time.unix_timestamp_nanos() / 100).unwrap() + UUID_TICKS_AT_UNIX_EPOCH;
@@ -90,20 +90,20 @@ impl OutboxRow {
     }
 
     /// Returns the ID of the row's event, which is its offset.
-    pub(crate) fn id(&self) -> String {
+    pub fn id(&self) -> String {
         self.offset.to_string()
     }
 }
 
 impl Keyspace {
     /// Creates a keyspace on the node that all tests share.
-    pub(crate) async fn create() -> Self {
+    pub async fn create() -> Self {
         Self::create_on(&cassandra_node(), "'dc1': 1", SessionBuilder::new()).await
     }
 
     /// Creates a keyspace through the node at `address`. `replicas` has the replication factor of
     /// each data center, such as `'dc1': 1`.
-    pub(crate) async fn create_on(address: &str, replicas: &str, builder: SessionBuilder) -> Self {
+    pub async fn create_on(address: &str, replicas: &str, builder: SessionBuilder) -> Self {
         let name = format!("k{}", Uuid::new_v4().simple());
         let this = Self::connect(address, "dc1", name, builder).await;
         let replication = format!("{{'class': 'NetworkTopologyStrategy', {replicas}}}");
@@ -113,7 +113,7 @@ impl Keyspace {
 
     /// Connects for the keyspace `name`, and retries until the node is available. Queries use
     /// `LOCAL_QUORUM` in `datacenter`.
-    pub(crate) async fn connect(
+    pub async fn connect(
         address: &str,
         datacenter: &str,
         name: String,
@@ -144,7 +144,7 @@ impl Keyspace {
     /// with short intervals, and delivers to the test's Kafka `topics`. `delay` is how old a
     /// row must be before the relay reads it, and `sweeps` lists how long afterwards the relay
     /// searches again for late rows.
-    pub(crate) fn settings(&self, topics: &Topics) -> Settings {
+    pub fn settings(&self, topics: &Topics) -> Settings {
         Settings::from(json!({
             "source": {"cassandra": {
                 "contact_points": [self.address],
@@ -165,12 +165,12 @@ impl Keyspace {
     }
 
     /// Runs statements that are separated by `;`. `$k` stands for the keyspace.
-    pub(crate) async fn run(&self, script: &str) {
+    pub async fn run(&self, script: &str) {
         self.try_run(script).await.unwrap();
     }
 
     /// Is like [`Self::run`], but returns the first failed statement with its error.
-    pub(crate) async fn try_run(&self, script: &str) -> Result<(), String> {
+    pub async fn try_run(&self, script: &str) -> Result<(), String> {
         let script = script.replace("$k", &self.name);
         for statement in script.split(';').filter(|it| !it.trim().is_empty()) {
             let result = self.session.get_session().query_unpaged(statement, ()).await;
@@ -179,20 +179,20 @@ impl Keyspace {
         Ok(())
     }
 
-    pub(crate) async fn rows<R: for<'a> DeserializeRow<'a, 'a>>(&self, query: &str) -> Vec<R> {
+    pub async fn rows<R: for<'a> DeserializeRow<'a, 'a>>(&self, query: &str) -> Vec<R> {
         let result =
             self.session.get_session().query_unpaged(query.replace("$k", &self.name), ()).await;
         let result = result.unwrap().into_rows_result().unwrap();
         result.rows().unwrap().map(Result::unwrap).collect()
     }
 
-    pub(crate) async fn insert(&self, row: OutboxRow) -> OutboxRow {
+    pub async fn insert(&self, row: OutboxRow) -> OutboxRow {
         self.try_insert(&row).await.unwrap();
         row
     }
 
     /// Returns the number of tombstones above which the node fails a read.
-    pub(crate) async fn max_tombstones_per_read(&self) -> u32 {
+    pub async fn max_tombstones_per_read(&self) -> u32 {
         let query =
             "SELECT value FROM system_views.settings WHERE name = 'tombstone_failure_threshold'";
         let rows = self.rows::<(String,)>(query).await;
@@ -203,7 +203,7 @@ impl Keyspace {
     /// Inserts `rows` with a TTL of one second, and waits until they have expired. This imitates a
     /// consumer that gives its delivered rows a TTL. Each row leaves four tombstones, one for
     /// each column outside the primary key.
-    pub(crate) async fn insert_expired(&self, rows: &[OutboxRow]) {
+    pub async fn insert_expired(&self, rows: &[OutboxRow]) {
         let insert = format!(
             "INSERT INTO {}.outbox_events (topic, partition_id, bucket, offset, key, value, payload_version, headers)
              VALUES (?, ?, ?, ?, 0x00, 0x00, 1, {{'a': 'b'}}) USING TTL 1",
@@ -238,14 +238,14 @@ impl Keyspace {
 
     /// Stores the offsets up to which `group` has read, as one CQL expression for each partition.
     /// The table `consumer_lock` holds each group's offsets.
-    pub(crate) async fn commit_offsets(&self, group: &str, offsets: [&str; 4]) {
+    pub async fn commit_offsets(&self, group: &str, offsets: [&str; 4]) {
         for (partition, offset) in offsets.iter().enumerate() {
             self.run(&format!("UPDATE $k.consumer_lock SET offset = {offset} WHERE group_id = '{group}' AND topic = 'orders' AND partition_id = {partition}")).await;
         }
     }
 
     #[expect(clippy::result_large_err, reason = "the tests match on the driver's error")]
-    pub(crate) async fn try_insert(&self, row: &OutboxRow) -> Result<(), ExecutionError> {
+    pub async fn try_insert(&self, row: &OutboxRow) -> Result<(), ExecutionError> {
         let insert = format!(
             "INSERT INTO {}.outbox_events (topic, partition_id, bucket, offset, key, value, payload_version, headers)
              VALUES (?, ?, ?, ?, ?, ?, ?, ?)",

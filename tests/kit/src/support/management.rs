@@ -18,21 +18,21 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A client for the management API of one node, which logs in as the administrator `guest`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Management {
+pub struct Management {
     port: u16,
 }
 
 impl Management {
-    pub(crate) fn new(port: u16) -> Self {
+    pub fn new(port: u16) -> Self {
         Self { port }
     }
 
-    pub(crate) fn port(self) -> u16 {
+    pub fn port(self) -> u16 {
         self.port
     }
 
     /// Returns the base URL, for use in a relay's configuration.
-    pub(crate) fn url(self) -> String {
+    pub fn url(self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
@@ -41,31 +41,31 @@ impl Management {
     /// # Panics
     ///
     /// Panics with the broker's response if the request fails.
-    pub(crate) fn put(self, path: &[&str], body: &Value) {
+    pub fn put(self, path: &[&str], body: &Value) {
         self.request_or_panic("PUT", path, body);
     }
 
     /// Posts `body` to the resource at `path`, and panics if the request fails.
-    pub(crate) fn post(self, path: &[&str], body: &Value) {
+    pub fn post(self, path: &[&str], body: &Value) {
         self.request_or_panic("POST", path, body);
     }
 
     /// Returns the resource at `path`, or `None` for any status but 200, as when the resource does
     /// not exist. Panics if the broker is unavailable.
-    pub(crate) fn get(self, path: &[&str]) -> Option<Value> {
+    pub fn get(self, path: &[&str]) -> Option<Value> {
         let (code, body) = self.request("GET", path, "").expect("the management API is down");
         (code == 200).then(|| serde_json::from_str(&body).unwrap())
     }
 
     /// Returns the JSON response for `path` whatever its status, or `None` if there is none. It
     /// never panics.
-    pub(crate) fn try_get(self, path: &[&str]) -> Option<Value> {
+    pub fn try_get(self, path: &[&str]) -> Option<Value> {
         let (_code, body) = self.request("GET", path, "").ok()?;
         serde_json::from_str(&body).ok()
     }
 
     /// Deletes the resource at `path`. A missing resource or an unavailable broker is ignored.
-    pub(crate) fn delete(self, path: &[&str]) {
+    pub fn delete(self, path: &[&str]) {
         let _ignored = self.request("DELETE", path, "");
     }
 
@@ -103,7 +103,7 @@ impl Management {
 }
 
 /// Percent-encodes one component of a URL.
-pub(crate) fn percent_encode(part: &str) -> String {
+pub fn percent_encode(part: &str) -> String {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
     let encode_byte = |byte: u8| {
         if is_unreserved(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }

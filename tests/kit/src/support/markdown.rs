@@ -1,8 +1,12 @@
 //! Extracts code, paragraphs, links and anchors from Markdown, for the tests of the documentation.
 
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use regex::Regex;
+
+use crate::common::repo_path;
 
 /// Matches a fenced code block, and captures its indentation, its language and its content.
 static FENCED_BLOCK: LazyLock<Regex> =
@@ -16,7 +20,7 @@ static LINK: LazyLock<Regex> =
 
 /// Returns the content of each fenced code block in `language`, without the indentation of its
 /// fence.
-pub(super) fn code_blocks(page: &str, language: &str) -> Vec<String> {
+pub fn code_blocks(page: &str, language: &str) -> Vec<String> {
     let mut found = Vec::new();
     for block in FENCED_BLOCK.captures_iter(page) {
         let (_, [indentation, block_language, content]) = block.extract();
@@ -31,34 +35,34 @@ pub(super) fn code_blocks(page: &str, language: &str) -> Vec<String> {
 }
 
 /// Returns the content of each inline code span.
-pub(super) fn code_spans(page: &str) -> Vec<String> {
+pub fn code_spans(page: &str) -> Vec<String> {
     let prose = FENCED_BLOCK.replace_all(page, "");
     prose.split('`').skip(1).step_by(2).map(|span| span.replace('\n', " ")).collect()
 }
 
 /// Returns the paragraphs of the prose. A list belongs to the paragraph that introduces it with a
 /// colon, and each row of a table is a paragraph of its own.
-pub(super) fn paragraphs(page: &str) -> Vec<String> {
+pub fn paragraphs(page: &str) -> Vec<String> {
     let prose = FENCED_BLOCK.replace_all(page, "");
     let prose = prose.replace(":\n\n- ", ":\n- ").replace("\n|", "\n\n|");
     prose.split("\n\n").map(str::to_owned).collect()
 }
 
 /// Returns the text below a second-level heading, up to the next one.
-pub(super) fn section(page: &str, heading: &str) -> String {
+pub fn section(page: &str, heading: &str) -> String {
     let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
     rest.split("\n## ").next().unwrap().to_owned()
 }
 
 /// Returns the targets of all links and images.
-pub(super) fn links(page: &str) -> Vec<String> {
+pub fn links(page: &str) -> Vec<String> {
     let prose = FENCED_BLOCK.replace_all(page, "");
     let targets = LINK.captures_iter(&prose).filter_map(|link| link.get(1).or(link.get(2)));
     targets.map(|target| target.as_str().to_owned()).collect()
 }
 
 /// Returns the anchor of each heading, as GitHub generates it.
-pub(super) fn anchors(page: &str) -> Vec<String> {
+pub fn anchors(page: &str) -> Vec<String> {
     let mut anchors = Vec::new();
     for line in FENCED_BLOCK.replace_all(page, "").lines().filter(|line| line.starts_with('#')) {
         let mut slug = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
@@ -78,4 +82,35 @@ fn code_is_not_mistaken_for_links_or_headings() {
     assert_eq!(links(page), ["a.md#b", "d.png", "e.md"]);
     assert_eq!(anchors(page), ["1-run---url", "use", "use-1"]);
     assert_eq!(code_blocks(page, "yaml"), ["g:\n  h: 1\n"]);
+}
+
+/// Returns all files below `directory`, except hidden files, build output and symbolic links.
+///
+/// This does not ask git, because the tests also run in a source archive.
+pub fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let name = entry.file_name();
+        let kind = entry.file_type().unwrap();
+        if name.to_string_lossy().starts_with('.') || name == "target" {
+            continue;
+        }
+        if kind.is_dir() {
+            found.extend(files_below(&entry.path()));
+        } else if kind.is_file() {
+            found.push(entry.path());
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Returns the path and text of every Markdown file in the repository.
+pub fn markdown_pages() -> Vec<(PathBuf, String)> {
+    let pages = files_below(&repo_path("")).into_iter().filter(|file| is_markdown(file));
+    pages.map(|page| (page.clone(), fs::read_to_string(page).unwrap())).collect()
+}
+
+pub fn is_markdown(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "md")
 }

@@ -18,7 +18,7 @@ use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
 
 /// A broker or receiver that a test can make unavailable.
-pub(crate) enum OutageSink {
+pub enum OutageSink {
     Kafka(Topics, PrivateKafka),
     /// The shared broker behind a proxy that can be closed, which is cheaper than a private broker.
     ProxiedKafka(Topics, Proxy),
@@ -29,20 +29,20 @@ pub(crate) enum OutageSink {
 }
 
 /// A database on which `init` has run, and the configuration of a relay from it to `sink`.
-pub(crate) struct OutageFixture {
-    pub(crate) database: Database,
-    pub(crate) settings: Settings,
-    pub(crate) sink: OutageSink,
-    pub(crate) server: PrivatePostgres,
+pub struct OutageFixture {
+    pub database: Database,
+    pub settings: Settings,
+    pub sink: OutageSink,
+    pub server: PrivatePostgres,
 }
 
 impl OutageSink {
-    pub(crate) async fn kafka() -> Self {
+    pub async fn kafka() -> Self {
         let kafka = PrivateKafka::start(&KafkaOptions::default()).await;
         Self::Kafka(create_order_topic(&kafka.brokers()).await, kafka)
     }
 
-    pub(crate) async fn proxied_kafka() -> Self {
+    pub async fn proxied_kafka() -> Self {
         let port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();
         Self::ProxiedKafka(
             create_order_topic(&kafka_brokers()).await,
@@ -50,7 +50,7 @@ impl OutageSink {
         )
     }
 
-    pub(crate) async fn rabbit() -> Self {
+    pub async fn rabbit() -> Self {
         let extra_settings = &[];
         let server = PrivateRabbit::start(RabbitVersion::Newest, extra_settings).await;
         let rabbit = Rabbit::create_on(server.node(), "outage");
@@ -60,14 +60,14 @@ impl OutageSink {
         Self::Rabbit((rabbit, server).into())
     }
 
-    pub(crate) async fn webhook() -> Self {
+    pub async fn webhook() -> Self {
         // The receiver runs behind nginx, which needs no extra configuration here.
         let nginx_directives = "";
         Self::Webhook(WebhookServer::start(nginx_directives).await)
     }
 
     /// Begins the outage. The private Kafka cluster has a single broker, whose index is 0.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         match self {
             Self::Kafka(_, kafka) => kafka.stop(0).await,
             Self::ProxiedKafka(_, proxy) => proxy.close().await,
@@ -80,7 +80,7 @@ impl OutageSink {
     }
 
     /// Ends the outage.
-    pub(crate) async fn start(&mut self) {
+    pub async fn start(&mut self) {
         match self {
             Self::Kafka(_, kafka) => kafka.start_again(0).await,
             Self::ProxiedKafka(_, proxy) => proxy.listen().await,
@@ -130,7 +130,7 @@ async fn create_order_topic(brokers: &str) -> Topics {
 impl OutageFixture {
     /// Starts PostgreSQL and runs `pgoutbox init`. `source` is an object of additional settings
     /// under `source.postgres`.
-    pub(crate) async fn new(version: Server, sink: OutageSink, source: Value) -> Self {
+    pub async fn new(version: Server, sink: OutageSink, source: Value) -> Self {
         let server_settings = &[];
         let server = PrivatePostgres::start(version, server_settings).await;
         let database = Database::create_on(&server.cluster(), "outage").await;
@@ -150,7 +150,7 @@ impl OutageFixture {
     /// Commits `events` events of about 400 bytes, spread over `keys` ordering keys, and then
     /// writes `unrelated_bytes` of WAL without events. Each payload contains the event's `key` and
     /// its number `n`.
-    pub(crate) async fn write(&self, events: u64, keys: u64, unrelated_bytes: u64) {
+    pub async fn write(&self, events: u64, keys: u64, unrelated_bytes: u64) {
         let sql = format!(
             "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
              SELECT 'order', n % {keys}, 'happened', jsonb_build_object('key', n % {keys}, 'n', n, 'text', repeat(md5(n::text), 10))
@@ -161,7 +161,7 @@ impl OutageFixture {
     }
 
     /// Evaluates an SQL expression or scalar query as an integer. `NULL` counts as 0.
-    pub(crate) async fn query_number(&self, sql: &str) -> u64 {
+    pub async fn query_number(&self, sql: &str) -> u64 {
         self.database
             .sql()
             .value(&format!("SELECT coalesce(({sql}), 0)::bigint"))
@@ -171,13 +171,13 @@ impl OutageFixture {
             .unwrap()
     }
 
-    pub(crate) async fn parked_count(&self) -> u64 {
+    pub async fn parked_count(&self) -> u64 {
         self.query_number("SELECT count(*) FROM pgoutbox.parked").await
     }
 
     /// Lowers `max_slot_wal_keep_size` until PostgreSQL has invalidated the slot, and then removes
     /// the limit.
-    pub(crate) async fn invalidate_slot(&self) {
+    pub async fn invalidate_slot(&self) {
         let sql = self.database.sql();
         // An open transaction that has written WAL keeps the slot's `restart_lsn` from advancing.
         let open_transaction = self.database.connect().await;
@@ -199,14 +199,14 @@ impl OutageFixture {
     }
 
     /// Waits for every event, checks each key's order, and returns the number of duplicates.
-    pub(crate) async fn verify(&self) -> usize {
+    pub async fn verify(&self) -> usize {
         let written = self.query_number("SELECT last_value FROM number").await as usize;
         self.verify_count(written).await
     }
 
     /// Like [`Self::verify`], but expects `written` events instead of querying the database for
     /// their number.
-    pub(crate) async fn verify_count(&self, written: usize) -> usize {
+    pub async fn verify_count(&self, written: usize) -> usize {
         let mut arrivals = Arrivals::default();
         match &self.sink {
             OutageSink::Kafka(topics, _) | OutageSink::ProxiedKafka(topics, _) => {

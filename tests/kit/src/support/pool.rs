@@ -20,7 +20,7 @@ use crate::common::blocking::pause_ms;
 const MAX_IDLE_TIME: Duration = Duration::from_secs(120);
 
 /// All servers of one kind.
-pub(crate) struct Pool<T> {
+pub struct Pool<T> {
     idle: Mutex<Vec<Idle<T>>>,
     /// One permit for each server that may run.
     permits: Semaphore,
@@ -33,7 +33,7 @@ struct Idle<T> {
 
 /// A server that belongs to one test. Dropping this value returns the server to the pool, unless
 /// the test has failed, in which case the server is stopped.
-pub(crate) struct Lent<T: Send + 'static> {
+pub struct Lent<T: Send + 'static> {
     /// This is `None` only after `drop` has returned the server to the pool.
     server: Option<T>,
     pool: &'static Pool<T>,
@@ -41,13 +41,13 @@ pub(crate) struct Lent<T: Send + 'static> {
 }
 
 impl<T: Send> Pool<T> {
-    pub(crate) const fn new(max_servers: usize) -> Self {
+    pub const fn new(max_servers: usize) -> Self {
         Self { idle: Mutex::new(Vec::new()), permits: Semaphore::const_new(max_servers) }
     }
 
     /// Waits for a permit and lends an idle server after `heal` has undone the last test's faults.
     /// Starts a new server if none is idle or `heal` fails.
-    pub(crate) async fn lend(
+    pub async fn lend(
         &'static self,
         start: impl AsyncFnOnce() -> T,
         heal: impl AsyncFnOnce(&mut T) -> Result<(), String>,

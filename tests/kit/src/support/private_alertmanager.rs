@@ -15,18 +15,18 @@ use crate::common::process::{Process, chown_to_server_account, server_command, s
 /// ships.
 const CONFIGURATION: &str = concat!(
     "route: {receiver: nobody}\nreceivers: [{name: nobody}]\n",
-    include_str!("../../../deploy/alertmanager/inhibit-rules.yml")
+    include_str!("../../../../deploy/alertmanager/inhibit-rules.yml")
 );
 
 /// The basic authentication user of an Alertmanager that was started with TLS.
-pub(crate) const USER: &str = "relay";
-pub(crate) const PASSWORD: &str = "U*U";
+pub const USER: &str = "relay";
+pub const PASSWORD: &str = "U*U";
 
 /// The bcrypt hash of [`PASSWORD`], which is one of bcrypt's well-known test vectors.
 const PASSWORD_HASH: &str = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
 /// An Alertmanager; dropping it kills it.
-pub(crate) struct PrivateAlertmanager {
+pub struct PrivateAlertmanager {
     process: Process,
     port: u16,
     dir: TempDir,
@@ -34,7 +34,7 @@ pub(crate) struct PrivateAlertmanager {
 
 impl PrivateAlertmanager {
     /// Starts an Alertmanager without TLS or authentication, and waits until it is ready.
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         let dir = server_directory();
         let port = free_port();
         let file = dir.path().join("alertmanager.yml");
@@ -47,7 +47,7 @@ impl PrivateAlertmanager {
 
     /// Starts an Alertmanager that serves TLS as `localhost`, and requires [`USER`] and
     /// [`PASSWORD`].
-    pub(crate) async fn start_with_tls(certificates: &Certificates) -> Self {
+    pub async fn start_with_tls(certificates: &Certificates) -> Self {
         let dir = server_directory();
         let port = free_port();
         let web = format!(
@@ -65,27 +65,27 @@ impl PrivateAlertmanager {
         this
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// Returns the plain HTTP URL, for use in a relay's configuration.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
     /// Kills the process with SIGKILL, which loses the alerts that it has received.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.process.kill();
     }
 
     /// Restarts the process after [`PrivateAlertmanager::kill`], on the same port.
-    pub(crate) async fn start_again(&mut self) {
+    pub async fn start_again(&mut self) {
         self.process = launch(self.dir.path(), self.port);
         self.wait_ready().await;
     }
 
-    pub(crate) async fn alerts(&self) -> Vec<Value> {
+    pub async fn alerts(&self) -> Vec<Value> {
         let (code, body) = http::get(self.port, "/api/v2/alerts").await.expect("an answer");
         assert_eq!(code, 200, "{body}");
         serde_json::from_str(&body).unwrap()
@@ -93,7 +93,7 @@ impl PrivateAlertmanager {
 
     /// Returns the sorted names of the alerts in `state` (`active` or `suppressed`), without the
     /// prefix `Pgoutbox`.
-    pub(crate) async fn alert_names(&self, state: &str) -> Vec<String> {
+    pub async fn alert_names(&self, state: &str) -> Vec<String> {
         let alerts =
             self.alerts().await.into_iter().filter(|alert| alert["status"]["state"] == state);
         let mut names =

@@ -10,10 +10,10 @@ use crate::common::process::{Process, chown_to_server_account, server_command, s
 /// The shell script that configures and runs a node. Its arguments are the node's directory,
 /// address, data center, storage port and CQL port. It appends the directory's `extra.yaml` to
 /// `cassandra.yaml`.
-const NODE_SCRIPT: &str = include_str!("../../../dev/lib/cassandra-node");
+const NODE_SCRIPT: &str = include_str!("../../../../dev/lib/cassandra-node");
 
 /// One node. Dropping it kills the process and deletes its data.
-pub(crate) struct PrivateCassandra {
+pub struct PrivateCassandra {
     /// This is `None` while the node is stopped.
     process: Option<Process>,
     dir: TempDir,
@@ -27,13 +27,13 @@ pub(crate) struct PrivateCassandra {
 impl PrivateCassandra {
     /// Starts the first node of a new cluster, in the data center `dc1`. `yaml` is added to its
     /// configuration.
-    pub(crate) async fn start(yaml: &str) -> Self {
+    pub async fn start(yaml: &str) -> Self {
         let number = 1;
         Self::create(number, "dc1", [free_port(), free_port()], yaml).await
     }
 
     /// Starts another node of the cluster.
-    pub(crate) async fn start_peer(&self, number: u8, datacenter: &'static str) -> Self {
+    pub async fn start_peer(&self, number: u8, datacenter: &'static str) -> Self {
         let extra_yaml = "";
         Self::create(number, datacenter, self.ports, extra_yaml).await
     }
@@ -48,19 +48,19 @@ impl PrivateCassandra {
     }
 
     /// Returns the `host:port` for CQL clients.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         let [_storage_port, cql_port] = self.ports;
         format!("127.0.0.{}:{}", self.number, cql_port)
     }
 
     /// Stops the node gracefully, because killing the only replica would lose acknowledged writes.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         self.stop_with_signal("TERM").await;
     }
 
     /// Sends `signal`, such as `KILL`, and waits for the node to exit. Does nothing if the node is
     /// stopped.
-    pub(crate) async fn stop_with_signal(&mut self, signal: &str) {
+    pub async fn stop_with_signal(&mut self, signal: &str) {
         if let Some(mut process) = self.process.take() {
             process.signal(signal);
             process.wait().await;
@@ -68,7 +68,7 @@ impl PrivateCassandra {
     }
 
     /// Stops the node if it is running, starts it, and waits until it is ready.
-    pub(crate) async fn restart(&mut self) {
+    pub async fn restart(&mut self) {
         self.stop().await;
 
         let mut command = server_command("bash");

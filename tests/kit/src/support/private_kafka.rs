@@ -21,6 +21,7 @@ use super::services::{java, kafka_arguments, kafka_libraries};
 use super::{Topics, wait_while_progressing};
 use crate::common::port::free_port;
 use crate::common::process::{Process, run, server_command, server_directory};
+use crate::common::repo_path;
 
 /// The ID of every private cluster. Kafka accepts any 16 bytes in base64.
 const CLUSTER_ID: &str = "cGdvdXRib3gtdGVzdHMtMQ";
@@ -34,28 +35,28 @@ const CLASSES_DIR: &str = "classes";
 
 /// The options of a private cluster. The default is one broker without TLS or authentication.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KafkaOptions {
+pub struct KafkaOptions {
     /// The number of brokers besides the first. They are not controllers, so the cluster survives
     /// their loss.
-    pub(crate) more_brokers: usize,
+    pub more_brokers: usize,
     /// Whether to use the JIT compiler, collector and heap of `kafka-server-start.sh`, not those
     /// that start quickly.
-    pub(crate) production_jvm: bool,
+    pub production_jvm: bool,
     /// Whether to add a SASL PLAIN listener, on which the user `relay` may do only what ACLs
     /// allow.
-    pub(crate) acls: bool,
+    pub acls: bool,
     /// If set, adds three TLS listeners: an anonymous one, one for mutual TLS, and one where
     /// `relay` uses SCRAM.
-    pub(crate) tls: Option<KafkaTls>,
+    pub tls: Option<KafkaTls>,
     /// If set, adds a SASL OAUTHBEARER listener that validates tokens in this way.
-    pub(crate) tokens: Option<TokenCheck>,
+    pub tokens: Option<TokenCheck>,
     /// Further lines of `server.properties`.
-    pub(crate) properties: Vec<(&'static str, String)>,
+    pub properties: Vec<(&'static str, String)>,
 }
 
 /// How a broker validates OAUTHBEARER tokens.
 #[derive(Clone, Debug)]
-pub(crate) enum TokenCheck {
+pub enum TokenCheck {
     /// Accepts JWTs for the audience `kafka` that are signed by a key in this JSON Web Key Set.
     Keys(Value),
     /// Accepts presigned URLs, as Amazon MSK does. The tests' own `SignedUrls.java` checks their
@@ -65,7 +66,7 @@ pub(crate) enum TokenCheck {
 
 /// The PEM files of a broker with TLS.
 #[derive(Clone, Debug)]
-pub(crate) struct KafkaTls {
+pub struct KafkaTls {
     /// The broker's private key and certificate.
     identity: PathBuf,
     /// The certificate of the CA that the broker trusts.
@@ -80,7 +81,7 @@ impl From<&Certificates> for KafkaTls {
 
 /// A listener to which clients can connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KafkaListener {
+pub enum KafkaListener {
     /// Plaintext, without authentication or access restrictions.
     Plain,
     /// SASL PLAIN without TLS.
@@ -114,7 +115,7 @@ impl KafkaListener {
 }
 
 /// A running cluster. Dropping it kills its brokers and deletes their data.
-pub(crate) struct PrivateKafka {
+pub struct PrivateKafka {
     brokers: Vec<Broker>,
 }
 
@@ -147,14 +148,14 @@ impl KafkaOptions {
 impl PrivateKafka {
     /// Borrows a cluster of one broker, with ACLs enabled, from a pool of at most two such
     /// clusters.
-    pub(crate) async fn from_pool() -> Lent<Self> {
+    pub async fn from_pool() -> Lent<Self> {
         static POOL: Pool<PrivateKafka> = Pool::new(2);
         let two_brokers = false;
         Self::lend(&POOL, two_brokers).await
     }
 
     /// Borrows the only pooled cluster of two brokers, with ACLs enabled.
-    pub(crate) async fn two_brokers_from_pool() -> Lent<Self> {
+    pub async fn two_brokers_from_pool() -> Lent<Self> {
         static POOL: Pool<PrivateKafka> = Pool::new(1);
         let two_brokers = true;
         Self::lend(&POOL, two_brokers).await
@@ -162,7 +163,7 @@ impl PrivateKafka {
 
     /// Lends a cluster from `pool`. If a new cluster has to be started, it has ACLs enabled. It has
     /// two brokers if `two_brokers` is set, and otherwise one.
-    pub(crate) async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
+    pub async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
         // These settings quickly return a partition's leadership to its preferred replica.
         let properties = [
             ("leader.imbalance.check.interval.seconds", "1"),
@@ -200,7 +201,7 @@ impl PrivateKafka {
 
     /// Starts a cluster and waits until it is ready. By default, it does not create topics
     /// automatically.
-    pub(crate) async fn start(options: &KafkaOptions) -> Self {
+    pub async fn start(options: &KafkaOptions) -> Self {
         let mut brokers: Vec<Broker> = Vec::new();
         for node_id in 1..=options.more_brokers + 1 {
             let controller_port =
@@ -213,17 +214,17 @@ impl PrivateKafka {
     }
 
     /// Returns the bootstrap servers of the unrestricted plaintext listener.
-    pub(crate) fn brokers(&self) -> String {
+    pub fn brokers(&self) -> String {
         self.brokers_of(KafkaListener::Plain)
     }
 
     /// Returns the bootstrap servers of the SASL PLAIN listener, which enforces ACLs.
-    pub(crate) fn sasl_brokers(&self) -> String {
+    pub fn sasl_brokers(&self) -> String {
         self.brokers_of(KafkaListener::Sasl)
     }
 
     /// Returns the `host:port` of `listener` on each broker, separated by commas.
-    pub(crate) fn brokers_of(&self, listener: KafkaListener) -> String {
+    pub fn brokers_of(&self, listener: KafkaListener) -> String {
         let address = |broker: &Broker| {
             let found = broker.listeners.iter().find(|(kind, _)| *kind == listener);
             let (_, port) = found.expect("the cluster's options do not enable this listener");
@@ -233,36 +234,36 @@ impl PrivateKafka {
     }
 
     /// Returns the address that the first broker advertises for [`KafkaListener::Misadvertised`].
-    pub(crate) fn misadvertised_address(&self) -> String {
+    pub fn misadvertised_address(&self) -> String {
         format!("127.0.0.1:{}", self.brokers[0].misadvertised_port)
     }
 
     /// Returns the address that each broker advertises for [`KafkaListener::Misadvertised`], in the
     /// order of [`Self::brokers_of`].
     #[allow(dead_code, reason = "only `make compare` uses this")]
-    pub(crate) fn misadvertised_addresses(&self) -> Vec<String> {
+    pub fn misadvertised_addresses(&self) -> Vec<String> {
         let address = |broker: &Broker| format!("127.0.0.1:{}", broker.misadvertised_port);
         self.brokers.iter().map(address).collect()
     }
 
-    pub(crate) fn pid(&self, broker: usize) -> u32 {
+    pub fn pid(&self, broker: usize) -> u32 {
         self.brokers[broker].process.pid()
     }
 
     /// Returns what a broker has logged since its last start.
-    pub(crate) fn log(&self, broker: usize) -> String {
+    pub fn log(&self, broker: usize) -> String {
         let (_path, text) = self.brokers[broker].process.output();
         text
     }
 
     /// A broker's `log.dirs`.
-    pub(crate) fn data_directory(&self, broker: usize) -> PathBuf {
+    pub fn data_directory(&self, broker: usize) -> PathBuf {
         self.brokers[broker].dir.path().join("data")
     }
 
     /// Returns the librdkafka properties that log in to the SASL PLAIN listener as the user
     /// `relay`.
-    pub(crate) fn sasl_properties() -> [(&'static str, &'static str); 4] {
+    pub fn sasl_properties() -> [(&'static str, &'static str); 4] {
         [
             ("security.protocol", "SASL_PLAINTEXT"),
             ("sasl.mechanism", "PLAIN"),
@@ -272,7 +273,7 @@ impl PrivateKafka {
     }
 
     /// Runs `kafka-acls` with these arguments, such as `--add --allow-principal User:relay …`.
-    pub(crate) fn acl(&self, arguments: &[&str]) {
+    pub fn acl(&self, arguments: &[&str]) {
         run(java_command("org.apache.kafka.tools.AclCommand")
             .args(["--bootstrap-server", &self.brokers()])
             .args(arguments));
@@ -280,35 +281,35 @@ impl PrivateKafka {
 
     /// Sends a signal, named without `SIG`, to a broker. Signaling broker 0 affects the controller
     /// too.
-    pub(crate) fn signal(&self, broker: usize, signal: &str) {
+    pub fn signal(&self, broker: usize, signal: &str) {
         self.brokers[broker].process.signal(signal);
     }
 
     /// Stops a broker gracefully, so that it hands over the leadership of its partitions first.
-    pub(crate) async fn stop(&mut self, broker: usize) {
+    pub async fn stop(&mut self, broker: usize) {
         let process = &mut self.brokers[broker].process;
         process.signal("TERM");
         process.wait().await;
     }
 
-    pub(crate) fn kill(&mut self, broker: usize) {
+    pub fn kill(&mut self, broker: usize) {
         self.brokers[broker].process.kill();
     }
 
     /// Starts a broker that was killed or stopped, with its data and ports.
-    pub(crate) async fn start_again(&mut self, broker: usize) {
+    pub async fn start_again(&mut self, broker: usize) {
         let killed = &mut self.brokers[broker];
         killed.process = launch(killed.dir.path());
         self.wait_started().await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Waits until the cluster says that it has this many brokers.
-    pub(crate) async fn wait_ready(&self, count: usize) {
+    pub async fn wait_ready(&self, count: usize) {
         self.wait_metadata("a private Kafka", |metadata| metadata.brokers().len() == count).await;
     }
 
     /// Waits until a broker leads some partition of the topics.
-    pub(crate) async fn wait_leads(&self, broker: usize, topics: &Topics) {
+    pub async fn wait_leads(&self, broker: usize, topics: &Topics) {
         let id = i32::try_from(broker + 1).unwrap();
         self.wait_metadata(&format!("broker {broker} to lead"), |metadata| {
             let ours = metadata.topics().iter().filter(|it| it.name().starts_with(topics.prefix()));
@@ -421,7 +422,7 @@ fn launch(dir: &Path) -> Process {
 /// Compiles `SignedUrls.java` into `classes`. It calls the Java runtime's compiler module, so it
 /// needs no `javac`.
 fn compile_signed_url_validator(classes: &Path) {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/sink/kafka_sink/SignedUrls.java");
+    let source = repo_path("tests/components/sink/kafka_sink/SignedUrls.java");
     let libraries = kafka_libraries();
     let mut files = fs::read_dir(&libraries).unwrap().map(|file| file.unwrap().path());
     let is_client = |file: &PathBuf| path_string(file).contains("/kafka-clients-");

@@ -11,7 +11,7 @@ use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
 /// A pooler in transaction mode; dropping it kills it.
-pub(crate) struct PrivatePooler {
+pub struct PrivatePooler {
     port: u16,
     _process: Process,
     _dir: TempDir,
@@ -19,11 +19,11 @@ pub(crate) struct PrivatePooler {
 
 impl PrivatePooler {
     /// The number of server connections that all clients share.
-    pub(crate) const POOL_SIZE: u32 = 3;
+    pub const POOL_SIZE: u32 = 3;
 
     /// Starts PgBouncer in front of the server of `database`, and waits until the relay's role can
     /// log in through it.
-    pub(crate) async fn start(database: &Database) -> Self {
+    pub async fn start(database: &Database) -> Self {
         let dir = server_directory();
         let port = free_port();
         // The relay's role has the name of its database, and the password `relay`.
@@ -56,7 +56,7 @@ impl PrivatePooler {
         this
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 }

@@ -22,7 +22,7 @@ use crate::common::process::{Process, run};
 
 /// A server; dropping it kills it and deletes its data.
 #[derive(Debug)]
-pub(crate) struct PrivatePostgres {
+pub struct PrivatePostgres {
     process: Process,
     server: Server,
     port: u16,
@@ -31,22 +31,22 @@ pub(crate) struct PrivatePostgres {
 
 /// The result of `pg_ctl stop`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct StopOutcome {
+pub struct StopOutcome {
     /// Whether the server has stopped.
-    pub(crate) has_stopped: bool,
+    pub has_stopped: bool,
     /// How long `pg_ctl` took.
-    pub(crate) took: Duration,
+    pub took: Duration,
 }
 
 impl PrivatePostgres {
     /// Starts a fresh server with the settings.
-    pub(crate) async fn start(server: Server, settings: &[(&str, &str)]) -> Self {
+    pub async fn start(server: Server, settings: &[(&str, &str)]) -> Self {
         Self::start_in_namespace(None, server, settings).await
     }
 
     /// Starts a fresh server inside the network `namespace`, or on the loopback interface if that
     /// is `None`.
-    pub(crate) async fn start_in_namespace(
+    pub async fn start_in_namespace(
         namespace: Option<Namespace>,
         server: Server,
         settings: &[(&str, &str)],
@@ -61,7 +61,7 @@ impl PrivatePostgres {
 
     /// Starts a standby that synchronizes this server's failover slots. From then on, those slots
     /// stream only the WAL that the standby has received.
-    pub(crate) async fn start_failover_standby(&self) -> Self {
+    pub async fn start_failover_standby(&self) -> Self {
         let admin = self.cluster().connect("postgres").await;
         admin.value("SELECT pg_create_physical_replication_slot('standby', true)").await;
         let settings = [
@@ -75,7 +75,7 @@ impl PrivatePostgres {
     }
 
     /// Starts a streaming standby of this server.
-    pub(crate) async fn start_standby(&self, settings: &[(&str, &str)]) -> Self {
+    pub async fn start_standby(&self, settings: &[(&str, &str)]) -> Self {
         let files = PostgresFiles::empty(self.server.programs());
         let sql = self.cluster().connect("postgres").await;
 
@@ -95,7 +95,7 @@ impl PrivatePostgres {
 
     /// Stops this server, upgrades it to the version `server` with `pg_upgrade`, and starts the
     /// upgraded server.
-    pub(crate) async fn upgrade(mut self, server: Server) -> Self {
+    pub async fn upgrade(mut self, server: Server) -> Self {
         self.clear_column_options().await;
         assert!(self.stop("fast").has_stopped);
 
@@ -132,7 +132,7 @@ impl PrivatePostgres {
     }
 
     /// Returns a handle that connects to this server as the superuser.
-    pub(crate) fn cluster(&self) -> Cluster {
+    pub fn cluster(&self) -> Cluster {
         Cluster::new(&format!(
             "postgres://postgres:{PASSWORD}@{}:{}/postgres",
             self.files.host(),
@@ -140,16 +140,16 @@ impl PrivatePostgres {
         ))
     }
 
-    pub(crate) fn socket_directory(&self) -> &Path {
+    pub fn socket_directory(&self) -> &Path {
         self.files.directory()
     }
 
-    pub(crate) fn data_directory(&self) -> PathBuf {
+    pub fn data_directory(&self) -> PathBuf {
         self.files.data()
     }
 
     /// Runs `pg_ctl stop` in the shutdown `mode`, such as `fast`, and waits for at most 15 s.
-    pub(crate) fn stop(&mut self, mode: &str) -> StopOutcome {
+    pub fn stop(&mut self, mode: &str) -> StopOutcome {
         let begin = Instant::now();
         let status = self
             .files
@@ -164,7 +164,7 @@ impl PrivatePostgres {
     }
 
     /// Kills the whole server as a crash of the machine would.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.process.kill();
         // Another process may reuse the PID, and the stale file would then prevent the next start.
         let pid_file = self.data_directory().join("postmaster.pid");
@@ -175,7 +175,7 @@ impl PrivatePostgres {
 
     /// Copies the data directory, as a storage snapshot would. The server must be stopped or
     /// idle.
-    pub(crate) fn take_snapshot(&self) {
+    pub fn take_snapshot(&self) {
         let data = self.data_directory();
         let snapshot = self.files.directory().join("snapshot");
         let copied = self.files.as_owner("cp").arg("-a").args([data, snapshot]).status().unwrap();
@@ -188,26 +188,26 @@ impl PrivatePostgres {
     }
 
     /// Replaces the data directory with the copy that [`PrivatePostgres::take_snapshot`] made.
-    pub(crate) fn restore_snapshot(&self) {
+    pub fn restore_snapshot(&self) {
         fs::remove_dir_all(self.data_directory()).unwrap();
         fs::rename(self.files.directory().join("snapshot"), self.data_directory()).unwrap();
     }
 
     /// Restarts the server after [`PrivatePostgres::stop`] or [`PrivatePostgres::kill`], on the
     /// same port.
-    pub(crate) async fn start_again(&mut self) {
+    pub async fn start_again(&mut self) {
         self.start_again_with(&[]).await;
     }
 
     /// Like [`PrivatePostgres::start_again`], but passes `arguments` to `postgres`.
-    pub(crate) async fn start_again_with(&mut self, arguments: &[&str]) {
+    pub async fn start_again_with(&mut self, arguments: &[&str]) {
         self.process.wait().await;
         self.process = launch(&self.files, arguments);
         self.wait_ready().await;
     }
 
     /// Makes a standby the primary.
-    pub(crate) async fn promote(&self) {
+    pub async fn promote(&self) {
         self.cluster().connect("postgres").await.run("SELECT pg_promote()").await;
     }
 
@@ -253,8 +253,9 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
 fn template(server: Server) -> PathBuf {
     let version = run(Command::new(server.programs().join("postgres")).arg("--version"));
     let version = version.trim().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    let template = Path::new(env!("CARGO_TARGET_TMPDIR")).join(version);
+    let template = crate::common::repo_path("target/tmp").join(version);
     if !template.exists() {
+        fs::create_dir_all(template.parent().unwrap()).unwrap();
         let files = initdb(server, &[]);
         // Several tests may create the template at once. The first rename succeeds, and the others
         // discard their copies.

@@ -21,10 +21,10 @@ use crate::common::process::{Process, chown_to_server_account, server_command, s
 
 /// The shell script that runs a node or one of its CLI tools. It is copied into the node's
 /// directory as `run`, and reads `node.env` there.
-const SCRIPT: &str = include_str!("../../../dev/lib/rabbitmq-node");
+const SCRIPT: &str = include_str!("../../../../dev/lib/rabbitmq-node");
 
 /// A node; dropping it kills it and deletes its data.
-pub(crate) struct PrivateRabbit {
+pub struct PrivateRabbit {
     process: Process,
     node: RabbitNode,
     dir: TempDir,
@@ -33,7 +33,7 @@ pub(crate) struct PrivateRabbit {
 impl PrivateRabbit {
     /// Borrows the pooled node of this version. A test that raises a resource alarm must clear it,
     /// because the next test reuses the node.
-    pub(crate) async fn from_pool(version: RabbitVersion) -> Lent<Self> {
+    pub async fn from_pool(version: RabbitVersion) -> Lent<Self> {
         const MAX_NODES_PER_VERSION: usize = 1;
         static OLDEST: Pool<PrivateRabbit> = Pool::new(MAX_NODES_PER_VERSION);
         static NEWEST: Pool<PrivateRabbit> = Pool::new(MAX_NODES_PER_VERSION);
@@ -54,14 +54,14 @@ impl PrivateRabbit {
     }
 
     /// Starts a fresh node, with `settings` added to `rabbitmq.conf` as names and values.
-    pub(crate) async fn start(version: RabbitVersion, settings: &[(&str, &str)]) -> Self {
+    pub async fn start(version: RabbitVersion, settings: &[(&str, &str)]) -> Self {
         Self::start_with_files(version, settings, &[]).await
     }
 
     /// Starts a node that also accepts OAuth 2 tokens for the audience `rabbitmq`, signed with
     /// HS256 under the key ID `k`. `backend_settings` put the OAuth 2 backend into
     /// `auth_backends.2`, directly or behind the cache.
-    pub(crate) async fn start_with_oauth(
+    pub async fn start_with_oauth(
         version: RabbitVersion,
         signing_key: &[u8],
         backend_settings: &[(&str, &str)],
@@ -120,7 +120,7 @@ impl PrivateRabbit {
 
     /// Starts a node that also listens with TLS. Through SASL EXTERNAL, it accepts client
     /// certificates from the CA of `certificates`, and takes the common name as the user name.
-    pub(crate) async fn start_with_tls(
+    pub async fn start_with_tls(
         version: RabbitVersion,
         certificates: &Certificates,
         settings: &[(&str, &str)],
@@ -143,29 +143,29 @@ impl PrivateRabbit {
     }
 
     /// Returns the handle that provides the node's ports, management API and CLI tools.
-    pub(crate) fn node(&self) -> &RabbitNode {
+    pub fn node(&self) -> &RabbitNode {
         &self.node
     }
 
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.process.kill();
     }
 
     /// Stops the node gracefully, and waits for it to exit.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         self.process.signal("TERM");
         self.process.wait().await;
     }
 
     /// Restarts the node after [`PrivateRabbit::kill`] or [`PrivateRabbit::stop`], with its data
     /// and ports.
-    pub(crate) async fn start_again(&mut self) {
+    pub async fn start_again(&mut self) {
         self.process = launch(self.dir.path());
         self.wait_ready().await;
     }
 
     /// Sends a signal by its name without `SIG`. `STOP` simulates a hanging broker.
-    pub(crate) fn signal(&self, signal: &str) {
+    pub fn signal(&self, signal: &str) {
         self.process.signal(signal);
     }
 

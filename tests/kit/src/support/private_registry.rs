@@ -13,14 +13,14 @@ use crate::common::process::{Process, server_command, server_directory};
 const API_PATH: &str = "/apis/ccompat/v6";
 
 /// A registry that starts empty. Dropping it kills it.
-pub(crate) struct PrivateRegistry {
+pub struct PrivateRegistry {
     port: u16,
     _process: Process,
     _dir: TempDir,
 }
 
 impl PrivateRegistry {
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         let dir = server_directory();
         let port = free_port();
         // `registry_arguments` is the path of a Java argument file that starts the registry.
@@ -38,23 +38,23 @@ impl PrivateRegistry {
         Self { port, _process: process, _dir: dir }
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// Returns the URL for a relay's configuration. `port` belongs to the registry or to a proxy in
     /// front of it.
-    pub(crate) fn url(port: u16) -> String {
+    pub fn url(port: u16) -> String {
         format!("http://127.0.0.1:{port}{API_PATH}")
     }
 
     /// Registers the next version of a subject, and returns its schema ID.
-    pub(crate) async fn register(&self, subject: &str, schema_type: &str, schema: &str) -> u32 {
+    pub async fn register(&self, subject: &str, schema_type: &str, schema: &str) -> u32 {
         self.register_with(subject, json!({"schemaType": schema_type, "schema": schema})).await
     }
 
     /// Like [`Self::register`], but takes the whole request body.
-    pub(crate) async fn register_with(&self, subject: &str, body: Value) -> u32 {
+    pub async fn register_with(&self, subject: &str, body: Value) -> u32 {
         let path = format!("{API_PATH}/subjects/{subject}/versions");
         let body = body.to_string();
         // The first request can time out on a busy machine, and a retry that overlaps it gets

@@ -9,7 +9,7 @@ use crate::common::process::Process;
 impl Process {
     /// Waits for the process to exit. The wait times out only once the process stops using CPU
     /// time.
-    pub(crate) async fn wait(&mut self) -> ExitStatus {
+    pub async fn wait(&mut self) -> ExitStatus {
         let what = format!("the end of process {}", self.pid());
         wait_while_progressing(&what, async || self.exit_status().ok_or(self.cpu_seconds())).await
     }
@@ -19,12 +19,12 @@ impl Process {
     /// # Panics
     ///
     /// Panics if the server exits first.
-    pub(crate) async fn wait_ready(&mut self, is_ready: impl AsyncFnMut(&str) -> bool) {
+    pub async fn wait_ready(&mut self, is_ready: impl AsyncFnMut(&str) -> bool) {
         self.try_ready(is_ready).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Like [`Process::wait_ready`], but saves the log and returns an error if the server exits.
-    pub(crate) async fn try_ready(
+    pub async fn try_ready(
         &mut self,
         mut is_ready: impl AsyncFnMut(&str) -> bool,
     ) -> Result<(), String> {

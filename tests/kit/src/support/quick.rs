@@ -8,7 +8,8 @@ use super::{RabbitVersion, Server, is_soak};
 
 /// A function that `in_fast_suite!` can register. `Signature` is a marker type for each kind of
 /// function, without which the blanket implementations below would overlap.
-pub(crate) trait QuickTest<Signature> {
+#[expect(async_fn_in_trait, reason = "a test awaits it on its own thread")]
+pub trait QuickTest<Signature> {
     async fn run(self);
 }
 

@@ -13,7 +13,7 @@ use super::services::RabbitVersion;
 const PASSWORD: &str = "relay";
 
 /// The exchange of the standard layout.
-pub(crate) const EXCHANGE: &str = "events";
+pub const EXCHANGE: &str = "events";
 
 /// The queues of the standard layout, which are named after the aggregate types that tests write by
 /// default.
@@ -21,7 +21,7 @@ const QUEUES: [&str; 3] = ["order", "payment", "shipment"];
 
 /// A queue's type, as in `x-queue-type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum QueueKind {
+pub enum QueueKind {
     Classic,
     Quorum,
     Stream,
@@ -39,7 +39,7 @@ impl QueueKind {
 
 /// A fresh virtual host and its user. Dropping it deletes both from a shared node. A private node
 /// needs no cleanup, because all its data is discarded when it stops.
-pub(crate) struct Rabbit {
+pub struct Rabbit {
     node: RabbitNode,
     /// Name of the virtual host and of the user.
     name: String,
@@ -48,12 +48,12 @@ pub(crate) struct Rabbit {
 impl Rabbit {
     /// Creates a virtual host on the shared node of `version`. `name_hint` becomes part of its
     /// unique name.
-    pub(crate) fn create(version: RabbitVersion, name_hint: &str) -> Self {
+    pub fn create(version: RabbitVersion, name_hint: &str) -> Self {
         Self::create_on(&version.node(), name_hint)
     }
 
     /// Like [`Self::create`], but on `node`, which may be a private one.
-    pub(crate) fn create_on(node: &RabbitNode, name_hint: &str) -> Self {
+    pub fn create_on(node: &RabbitNode, name_hint: &str) -> Self {
         let name = format!("it.{name_hint}.{}", &Uuid::new_v4().simple().to_string()[..8]);
         let this = Self { node: node.clone(), name };
         let api = node.management;
@@ -68,36 +68,36 @@ impl Rabbit {
         this
     }
 
-    pub(crate) fn node(&self) -> &RabbitNode {
+    pub fn node(&self) -> &RabbitNode {
         &self.node
     }
 
     /// Returns the name of the virtual host, which is also the name of the relay's user.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the AMQP URL of the relay's user.
-    pub(crate) fn relay_url(&self) -> String {
+    pub fn relay_url(&self) -> String {
         self.relay_url_through(self.node.port)
     }
 
     /// Returns the AMQP URL of the relay's user through a proxy on `port`.
-    pub(crate) fn relay_url_through(&self, port: u16) -> String {
+    pub fn relay_url_through(&self, port: u16) -> String {
         let user = &self.name;
         let vhost = &self.name;
         url(port, user, PASSWORD, vhost)
     }
 
     /// Returns the AMQP URL of the administrator.
-    pub(crate) fn admin_url(&self) -> String {
+    pub fn admin_url(&self) -> String {
         let user = "guest";
         let password = "guest";
         self.node.url(user, password, &self.name)
     }
 
     /// Lets the relay publish to the exchanges whose names match a regular expression.
-    pub(crate) fn allow_writing(&self, exchanges: &str) {
+    pub fn allow_writing(&self, exchanges: &str) {
         self.node.management.put(
             &["permissions", &self.name, &self.name],
             &json!({"configure": "", "write": exchanges, "read": ""}),
@@ -105,7 +105,7 @@ impl Rabbit {
     }
 
     /// Gives the relay all permissions, so that it can declare exchanges, queues and bindings.
-    pub(crate) fn allow_everything(&self) {
+    pub fn allow_everything(&self) {
         self.node.management.put(
             &["permissions", &self.name, &self.name],
             &json!({"configure": ".*", "write": ".*", "read": ".*"}),
@@ -114,23 +114,23 @@ impl Rabbit {
 
     /// Closes the relay's connections. The test's consumers log in as the administrator, so they
     /// stay connected.
-    pub(crate) fn close_connections(&self) {
+    pub fn close_connections(&self) {
         self.node.close_connections_of(&self.name);
     }
 
     /// Creates the standard layout, with all queues of one type.
-    pub(crate) fn create_layout(&self, kind: QueueKind) {
+    pub fn create_layout(&self, kind: QueueKind) {
         self.create_layout_of([kind; 3]);
     }
 
     /// Creates the standard layout with a classic queue for orders, a quorum queue for payments and
     /// a stream for shipments.
-    pub(crate) fn create_mixed_layout(&self) {
+    pub fn create_mixed_layout(&self) {
         self.create_layout_of([QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream]);
     }
 
     /// Creates the standard layout, with one type for each of [`QUEUES`].
-    pub(crate) fn create_layout_of(&self, kinds: [QueueKind; 3]) {
+    pub fn create_layout_of(&self, kinds: [QueueKind; 3]) {
         self.create_exchange(EXCHANGE, "direct", json!({}));
         for (queue, kind) in QUEUES.into_iter().zip(kinds) {
             // Tests fill a queue by setting a policy with `max-length` and `overflow:
@@ -148,24 +148,24 @@ impl Rabbit {
     }
 
     /// Returns the queue names of the standard layout.
-    pub(crate) fn layout_queues() -> &'static [&'static str] {
+    pub fn layout_queues() -> &'static [&'static str] {
         &QUEUES
     }
 
     /// Declares a durable exchange with arguments such as `{"alternate-exchange": "lost"}`.
-    pub(crate) fn create_exchange(&self, name: &str, kind: &str, arguments: Value) {
+    pub fn create_exchange(&self, name: &str, kind: &str, arguments: Value) {
         let body = json!({"type": kind, "durable": true, "arguments": arguments});
         self.node.management.put(&["exchanges", &self.name, name], &body);
     }
 
     /// Declares a durable queue with arguments such as `{"x-max-length": 10}`.
-    pub(crate) fn create_queue(&self, name: &str, kind: QueueKind, mut arguments: Value) {
+    pub fn create_queue(&self, name: &str, kind: QueueKind, mut arguments: Value) {
         arguments["x-queue-type"] = kind.name().into();
         let body = json!({"durable": true, "arguments": arguments});
         self.node.management.put(&["queues", &self.name, name], &body);
     }
 
-    pub(crate) fn bind(&self, exchange: &str, queue: &str, routing_key: &str) {
+    pub fn bind(&self, exchange: &str, queue: &str, routing_key: &str) {
         self.node.management.post(
             &["bindings", &self.name, "e", exchange, "q", queue],
             &json!({"routing_key": routing_key}),
@@ -173,7 +173,7 @@ impl Rabbit {
     }
 
     /// Removes a binding that [`Rabbit::bind`] created.
-    pub(crate) fn unbind(&self, exchange: &str, queue: &str, routing_key: &str) {
+    pub fn unbind(&self, exchange: &str, queue: &str, routing_key: &str) {
         // The API names a binding without arguments by its routing key.
         let path = ["bindings", &self.name, "e", exchange, "q", queue, routing_key];
         self.node.management.delete(&path);
@@ -181,19 +181,19 @@ impl Rabbit {
 
     /// Creates or replaces the policy `name`, which applies a `definition` such as `{"max-length":
     /// 10}` to matching queues.
-    pub(crate) fn set_policy(&self, name: &str, queue_pattern: &str, definition: Value) {
+    pub fn set_policy(&self, name: &str, queue_pattern: &str, definition: Value) {
         let body =
             json!({"pattern": queue_pattern, "apply-to": "queues", "definition": definition});
         self.node.management.put(&["policies", &self.name, name], &body);
     }
 
-    pub(crate) fn delete_policy(&self, name: &str) {
+    pub fn delete_policy(&self, name: &str) {
         self.node.management.delete(&["policies", &self.name, name]);
     }
 
     /// Returns the current number of messages in `queue`. It runs `rabbitmqctl`, which takes almost
     /// a second.
-    pub(crate) fn depth(&self, queue: &str) -> usize {
+    pub fn depth(&self, queue: &str) -> usize {
         let list = ["list_queues", "-p", &self.name, "--no-table-headers", "name", "messages"];
         let printed = tokio::task::block_in_place(|| self.node.ctl(&list));
         let line = printed.lines().find_map(|line| line.strip_prefix(queue)?.strip_prefix('\t'));
@@ -204,7 +204,7 @@ impl Rabbit {
     ///
     /// RabbitMQ 3.10 and 4.2 do that only about a second after a queue is declared. After an
     /// earlier kill, the queue restarts without its confirmed messages and never elects a leader.
-    pub(crate) fn persist_quorum_queues(&self) {
+    pub fn persist_quorum_queues(&self) {
         // The table is the file `names.dets` of `ra`, RabbitMQ's Raft library.
         self.eval(
             "#{names := #{directory_rev := Table}} = ra_system:fetch(quorum_queues),
@@ -214,7 +214,7 @@ impl Rabbit {
 
     /// Waits until each quorum queue has a leader. It asks the broker directly, so a failure here
     /// cannot be the relay's.
-    pub(crate) fn wait_for_quorum_leaders(&self) {
+    pub fn wait_for_quorum_leaders(&self) {
         // Only a leader answers `ra:members`, whose last argument is a timeout in milliseconds.
         let leaderless = self.eval(&format!(
             "[amqqueue:get_pid(Queue) || Queue <- rabbit_amqqueue:list(<<\"{}\">>),
@@ -230,7 +230,7 @@ impl Rabbit {
 
     /// Makes a quorum queue of one member lose its majority, by adding a second Raft member that is
     /// not running.
-    pub(crate) fn lose_majority(&self, queue: &str) {
+    pub fn lose_majority(&self, queue: &str) {
         let (member, other) = self.raft_member_ids(queue);
         // `ra` is RabbitMQ's Raft library. The last argument is a timeout in milliseconds.
         self.eval(&format!("{{ok, _, _}} = ra:add_member({member}, {other}, 10000)."));
@@ -238,7 +238,7 @@ impl Rabbit {
 
     /// Restores the majority by starting the member that [`Self::lose_majority`] added, configured
     /// as RabbitMQ would.
-    pub(crate) fn regain_majority(&self, queue: &str) {
+    pub fn regain_majority(&self, queue: &str) {
         let (member, other) = self.raft_member_ids(queue);
         // `rabbit_misc:r` builds the queue's internal name. The new Raft server joins the cluster
         // that is named after the original member, and runs `rabbit_fifo`, which is the
@@ -267,7 +267,7 @@ impl Rabbit {
     }
 
     /// Returns whether `queue`, which must exist, is a stream.
-    pub(crate) fn is_stream(&self, queue: &str) -> bool {
+    pub fn is_stream(&self, queue: &str) -> bool {
         let queue = self.node.management.get(&["queues", &self.name, queue]).expect("a queue");
         queue["type"] == QueueKind::Stream.name()
     }
@@ -284,11 +284,11 @@ impl Rabbit {
         }
     }
 
-    pub(crate) fn delete_queue(&self, name: &str) {
+    pub fn delete_queue(&self, name: &str) {
         self.node.management.delete(&["queues", &self.name, name]);
     }
 
-    pub(crate) fn delete_exchange(&self, name: &str) {
+    pub fn delete_exchange(&self, name: &str) {
         self.node.management.delete(&["exchanges", &self.name, name]);
     }
 }

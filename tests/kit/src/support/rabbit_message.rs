@@ -13,13 +13,13 @@ const BROKER_ADDED_HEADERS: [&str; 3] = ["x-delivery-count", "x-acquired-count",
 pub(super) const END_MARKER_TYPE: &str = "pgoutbox-tests-mark";
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Message {
-    pub(crate) queue: String,
-    pub(crate) exchange: String,
-    pub(crate) routing_key: String,
-    pub(crate) redelivered: bool,
-    pub(crate) body: Vec<u8>,
-    pub(crate) properties: BasicProperties,
+pub struct Message {
+    pub queue: String,
+    pub exchange: String,
+    pub routing_key: String,
+    pub redelivered: bool,
+    pub body: Vec<u8>,
+    pub properties: BasicProperties,
     /// The message's offset in its stream, or `None` for other queue types.
     pub(super) offset: Option<i64>,
 }
@@ -46,22 +46,22 @@ impl Message {
         self.properties.kind().as_ref().is_some_and(|kind| kind.as_str() == END_MARKER_TYPE)
     }
 
-    pub(crate) fn id(&self) -> Option<&str> {
+    pub fn id(&self) -> Option<&str> {
         Some(self.properties.message_id().as_ref()?.as_str())
     }
 
     /// Returns the body, which must be UTF-8.
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap()
     }
 
     /// Returns a header's AMQP value, whatever its type.
-    pub(crate) fn raw_header(&self, name: &str) -> Option<&AMQPValue> {
+    pub fn raw_header(&self, name: &str) -> Option<&AMQPValue> {
         self.properties.headers().as_ref()?.inner().get(name)
     }
 
     /// Returns a header's text, or `None` if the header is missing or is not a string.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         match self.raw_header(name)? {
             AMQPValue::LongString(text) => std::str::from_utf8(text.as_bytes()).ok(),
             _ => None,
@@ -70,7 +70,7 @@ impl Message {
 
     /// Returns the names and values of the publisher's headers, sorted by name. A null value is
     /// `None`, and any other value that is not a string is given in its `Debug` format.
-    pub(crate) fn headers(&self) -> Vec<(String, Option<Vec<u8>>)> {
+    pub fn headers(&self) -> Vec<(String, Option<Vec<u8>>)> {
         let fields = self.properties.headers().iter().flat_map(FieldTable::inner);
         fields
             .filter(|(name, _)| !BROKER_ADDED_HEADERS.contains(&name.as_str()))

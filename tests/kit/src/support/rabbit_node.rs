@@ -8,31 +8,31 @@ use crate::common::process::{run, server_command};
 
 /// The ports and administration tools of one node.
 #[derive(Clone, Debug)]
-pub(crate) struct RabbitNode {
-    pub(crate) port: u16,
-    pub(crate) tls_port: u16,
-    pub(crate) management: Management,
+pub struct RabbitNode {
+    pub port: u16,
+    pub tls_port: u16,
+    pub management: Management,
     /// The wrapper script that runs a CLI tool, named by its first argument, against this node.
-    pub(crate) script: PathBuf,
+    pub script: PathBuf,
     /// Whether the node is private. Its tools must then run as the operating system account that
     /// owns its files.
-    pub(crate) is_private: bool,
+    pub is_private: bool,
 }
 
 impl RabbitNode {
     /// Returns an AMQP URL for this node. The arguments are percent-encoded, so they may contain
     /// any character.
-    pub(crate) fn url(&self, user: &str, password: &str, vhost: &str) -> String {
+    pub fn url(&self, user: &str, password: &str, vhost: &str) -> String {
         url(self.port, user, password, vhost)
     }
 
     /// Runs `rabbitmqctl`, which takes most of a second, and returns what it printed.
-    pub(crate) fn ctl(&self, arguments: &[&str]) -> String {
+    pub fn ctl(&self, arguments: &[&str]) -> String {
         run(self.command().arg("rabbitmqctl").arg("-q").args(arguments))
     }
 
     /// Runs a shell command line that begins with `rabbitmqctl`, as an operator would.
-    pub(crate) fn run_shell_line(&self, line: &str) {
+    pub fn run_shell_line(&self, line: &str) {
         // The shell function redirects `rabbitmqctl` to the wrapper script, which is passed as
         // `$0`.
         let script = format!("rabbitmqctl() {{ \"$0\" rabbitmqctl \"$@\"; }}\n{line}");
@@ -40,13 +40,13 @@ impl RabbitNode {
     }
 
     /// Closes the connections of one user, as an operator does before an upgrade.
-    pub(crate) fn close_connections_of(&self, user: &str) {
+    pub fn close_connections_of(&self, user: &str) {
         self.ctl(&["close_all_user_connections", user, "maintenance"]);
     }
 
     /// Raises or clears the memory alarm. During the alarm, the broker sends `connection.blocked`
     /// and reads from no publisher.
-    pub(crate) fn set_memory_alarm(&self, on: bool) {
+    pub fn set_memory_alarm(&self, on: bool) {
         // The watermark is the fraction of the machine's memory above which the alarm is raised.
         // Any node exceeds the first value.
         let watermark = if on { "0.000001" } else { "0.6" };
@@ -59,7 +59,7 @@ impl RabbitNode {
 }
 
 /// Returns the AMQP URL of a broker, or of a proxy in front of it, on a loopback port.
-pub(crate) fn url(port: u16, user: &str, password: &str, vhost: &str) -> String {
+pub fn url(port: u16, user: &str, password: &str, vhost: &str) -> String {
     format!(
         "amqp://{}:{}@127.0.0.1:{port}/{}",
         percent_encode(user),

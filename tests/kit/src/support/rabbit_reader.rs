@@ -44,7 +44,7 @@ const PERSISTENT_DELIVERY_MODE: u8 = 2;
 ///
 /// The reader reconnects automatically after an outage. The broker then redelivers the
 /// unacknowledged messages, which is harmless because they look like any other identical duplicate.
-pub(crate) struct RabbitReader {
+pub struct RabbitReader {
     url: String,
     queues: Vec<QueueCursor>,
     /// Consumes the classic and quorum queues, and publishes the end markers. It is `None` while
@@ -102,7 +102,7 @@ type Inbox = Mutex<Vec<Message>>;
 
 impl RabbitReader {
     /// Starts consuming `queues`, which must exist.
-    pub(crate) async fn new(rabbit: &Rabbit, queues: &[&str]) -> Self {
+    pub async fn new(rabbit: &Rabbit, queues: &[&str]) -> Self {
         let cursor = |&queue: &&str| QueueCursor {
             queue: queue.to_owned(),
             next_stream_offset: rabbit.is_stream(queue).then_some(0),
@@ -121,13 +121,13 @@ impl RabbitReader {
         this
     }
 
-    pub(crate) fn reads(&self, queue: &str) -> bool {
+    pub fn reads(&self, queue: &str) -> bool {
         self.queues.iter().any(|cursor| cursor.queue == queue)
     }
 
     /// Reads until the messages so far meet `condition`, and returns them. `what` describes the
     /// wait if it times out.
-    pub(crate) async fn read_until(
+    pub async fn read_until(
         &mut self,
         what: &str,
         mut condition: impl FnMut(&[Message]) -> bool,
@@ -141,13 +141,13 @@ impl RabbitReader {
     }
 
     /// Reads until there are `count` messages.
-    pub(crate) async fn read_count(&mut self, count: usize) -> &[Message] {
+    pub async fn read_count(&mut self, count: usize) -> &[Message] {
         let what = format!("{count} messages");
         self.read_until(&what, |messages| messages.len() >= count).await
     }
 
     /// Reads every message that the queues currently hold.
-    pub(crate) async fn read_to_end(&mut self) -> &[Message] {
+    pub async fn read_to_end(&mut self) -> &[Message] {
         let marker_id = Uuid::new_v4().to_string();
         let mut queues_with_marker = HashSet::new();
         wait_while_progressing("the ends of the queues", async || {
@@ -185,13 +185,13 @@ impl RabbitReader {
         Some(left)
     }
 
-    pub(crate) fn messages(&self) -> &[Message] {
+    pub fn messages(&self) -> &[Message] {
         &self.messages
     }
 
     /// Closes the connection, so that another reader receives all later messages. A reader that is
     /// merely dropped may consume a few more.
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         for subscription in
             [self.queue_subscription, self.stream_subscription].into_iter().flatten()
         {

@@ -21,42 +21,42 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The header that has a record's original timestamp, if the relay has replaced it with the send
 /// time.
-pub(crate) const ORIGINAL_TIMESTAMP_HEADER: &str = "pgoutbox-timestamp";
+pub const ORIGINAL_TIMESTAMP_HEADER: &str = "pgoutbox-timestamp";
 
 /// One consumed record. A null key, value or header value is `None`, which distinguishes it from an
 /// empty one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub(crate) topic: String,
-    pub(crate) partition: i32,
-    pub(crate) offset: i64,
-    pub(crate) key: Option<Vec<u8>>,
-    pub(crate) value: Option<Vec<u8>>,
-    pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
+pub struct Record {
+    pub topic: String,
+    pub partition: i32,
+    pub offset: i64,
+    pub key: Option<Vec<u8>>,
+    pub value: Option<Vec<u8>>,
+    pub headers: Vec<(String, Option<Vec<u8>>)>,
     /// Milliseconds since 1970.
-    pub(crate) timestamp: Option<i64>,
+    pub timestamp: Option<i64>,
 }
 
 impl Record {
     /// The text of the first header with this name.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().find(|(header, _)| header == name)?;
         std::str::from_utf8(value.as_deref()?).ok()
     }
 
     /// The time in [`ORIGINAL_TIMESTAMP_HEADER`], if the record has that header.
-    pub(crate) fn original_timestamp(&self) -> Option<i64> {
+    pub fn original_timestamp(&self) -> Option<i64> {
         self.header(ORIGINAL_TIMESTAMP_HEADER).map(|text| text.parse().unwrap())
     }
 
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         std::str::from_utf8(self.value.as_deref().expect("a value")).unwrap()
     }
 }
 
 /// Returns the values that a deduplicating consumer sees: the text of the first record with each
 /// `id` header. The order is meaningful only within one partition.
-pub(crate) fn deduplicated_texts(records: &[Record]) -> Vec<&str> {
+pub fn deduplicated_texts(records: &[Record]) -> Vec<&str> {
     let mut seen = HashSet::new();
     records
         .iter()
@@ -69,7 +69,7 @@ pub(crate) fn deduplicated_texts(records: &[Record]) -> Vec<&str> {
 /// offset 0.
 ///
 /// Reading blocks the test's thread, but the tasks that the test has spawned keep running.
-pub(crate) struct Reader {
+pub struct Reader {
     config: ClientConfig,
     consumer: BaseConsumer,
     /// A separate client for end offsets. On `consumer`, each such request would wait half a
@@ -84,7 +84,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(topics: &Topics) -> Self {
+    pub fn new(topics: &Topics) -> Self {
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", topics.brokers())
@@ -111,11 +111,7 @@ impl Reader {
     /// # Panics
     ///
     /// Panics with the description `what` if records stop arriving before that.
-    pub(crate) fn read_until(
-        &mut self,
-        what: &str,
-        mut done: impl FnMut(&[Record]) -> bool,
-    ) -> &[Record] {
+    pub fn read_until(&mut self, what: &str, mut done: impl FnMut(&[Record]) -> bool) -> &[Record] {
         // The number of records is the progress that keeps the wait from timing out.
         let mut timer = WaitTimer::new(what);
         while !done(&self.records) {
@@ -133,7 +129,7 @@ impl Reader {
     }
 
     /// Reads until there are `count` records.
-    pub(crate) fn read_count(&mut self, count: usize) -> &[Record] {
+    pub fn read_count(&mut self, count: usize) -> &[Record] {
         let what = format!("{count} records of {}*", self.prefix);
         self.read_until(&what, |records| records.len() >= count)
     }
@@ -141,7 +137,7 @@ impl Reader {
     /// Reads up to the current end of every partition, and returns all records so far. This does
     /// not support Kafka transactions: it would wait in vain for the offset of a commit marker
     /// at the end of a partition.
-    pub(crate) fn read_to_end(&mut self) -> &[Record] {
+    pub fn read_to_end(&mut self) -> &[Record] {
         let mut timer = WaitTimer::new("the ends of the topics");
         // A broker that has just restarted may not know its end offsets yet, so errors are retried.
         let ends = loop {
@@ -166,11 +162,11 @@ impl Reader {
 
     /// Removes and returns the records read so far, for callers that read too many to keep in
     /// memory.
-    pub(crate) fn take(&mut self) -> Vec<Record> {
+    pub fn take(&mut self) -> Vec<Record> {
         std::mem::take(&mut self.records)
     }
 
-    pub(crate) fn records(&self) -> &[Record] {
+    pub fn records(&self) -> &[Record] {
         &self.records
     }
 

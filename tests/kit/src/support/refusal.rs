@@ -4,18 +4,18 @@ use super::{Relay, Settings};
 
 /// The result of a `pgoutbox run` that refused to start.
 #[derive(Debug)]
-pub(crate) struct Refusal {
-    pub(crate) code: i32,
+pub struct Refusal {
+    pub code: i32,
     /// The one line that says what is wrong.
-    pub(crate) error: String,
+    pub error: String,
     /// The lines of the printed fix, or an empty string if there is none.
-    pub(crate) fix: String,
+    pub fix: String,
 }
 
 impl Refusal {
     /// Runs `pgoutbox run` with `arguments`. The relay must exit on its own, with exactly one error
     /// line.
-    pub(crate) async fn from_run(settings: &Settings, arguments: &[&str]) -> Self {
+    pub async fn from_run(settings: &Settings, arguments: &[&str]) -> Self {
         let mut relay = Relay::start_with(settings, arguments, /* environment */ &[]);
         let status = relay.wait_exit().await;
         let log = relay.whole_log();
@@ -36,7 +36,7 @@ impl Refusal {
 
     /// Asserts that the exit code is `code`, and that the error contains all of `words`.
     #[track_caller]
-    pub(crate) fn assert_error(self, code: i32, words: &[&str]) -> Self {
+    pub fn assert_error(self, code: i32, words: &[&str]) -> Self {
         assert_eq!(self.code, code, "{self:#?}");
         for word in words {
             assert!(self.error.contains(word), "the error lacks `{word}`: {self:#?}");
@@ -47,6 +47,6 @@ impl Refusal {
 
 /// Returns the parts of `fix` between backticks: the commands, statements and settings that an
 /// operator would copy.
-pub(crate) fn code_spans(fix: &str) -> Vec<String> {
+pub fn code_spans(fix: &str) -> Vec<String> {
     fix.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }

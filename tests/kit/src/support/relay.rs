@@ -16,6 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{Settings, wait_until, wait_while_progressing};
+use crate::common::binary;
 use crate::common::binary::{Binary, status};
 use crate::common::process::Process;
 use crate::common::{http, log};
@@ -24,7 +25,7 @@ use crate::common::{http, log};
 const NO_HTTP_PORT: u16 = 0;
 
 /// A running `pgoutbox` process, usually `pgoutbox run`. Dropping it kills it.
-pub(crate) struct Relay {
+pub struct Relay {
     process: Process,
     port: u16,
     lines: Lines,
@@ -39,12 +40,12 @@ type Lines = Arc<Mutex<Vec<String>>>;
 
 impl Relay {
     /// Starts the relay and does not wait for anything.
-    pub(crate) fn start(settings: &Settings) -> Self {
+    pub fn start(settings: &Settings) -> Self {
         Self::start_with(settings, &[], &[])
     }
 
     /// Like [`Self::start`], with additional arguments and environment variables.
-    pub(crate) fn start_with(
+    pub fn start_with(
         settings: &Settings,
         arguments: &[&str],
         environment: &[(&str, &str)],
@@ -57,7 +58,7 @@ impl Relay {
 
     /// Like [`Self::start`], but appends the relay's command line to `launcher`, which must run it
     /// in the same process.
-    pub(crate) fn start_with_launcher(settings: &Settings, launcher: Command) -> Self {
+    pub fn start_with_launcher(settings: &Settings, launcher: Command) -> Self {
         let file = ConfigFile::new(settings);
         let mut command = file.binary.command_with_launcher(launcher, &["run"]);
         command.envs(file.environment.clone()).stdin(Stdio::null());
@@ -65,14 +66,14 @@ impl Relay {
     }
 
     /// Starts one shard of a set, which listens on the configured port plus its index.
-    pub(crate) fn start_shard(settings: &Settings, index: u16) -> Self {
+    pub fn start_shard(settings: &Settings, index: u16) -> Self {
         let mut relay = Self::start_with(settings, &["--shard", &index.to_string()], &[]);
         relay.port += index;
         relay
     }
 
     /// Starts a command other than `run`, and does not wait for it to exit.
-    pub(crate) fn start_command(settings: &Settings, command: &str, arguments: &[&str]) -> Self {
+    pub fn start_command(settings: &Settings, command: &str, arguments: &[&str]) -> Self {
         let file = ConfigFile::new(settings);
         let mut command = file.command(command);
         command.args(arguments).stdin(Stdio::null());
@@ -81,7 +82,7 @@ impl Relay {
 
     /// Starts a shell command line as a user would type it, without generating a configuration
     /// file.
-    pub(crate) fn start_in_shell(line: &str) -> Self {
+    pub fn start_in_shell(line: &str) -> Self {
         let mut command = shell_command(line);
         command.stdin(Stdio::null());
         Self::spawn(command, NO_HTTP_PORT, /* file */ None)
@@ -94,7 +95,7 @@ impl Relay {
 
     /// Starts one command on a pseudo-terminal, which `script` provides, and types `answer` into
     /// it.
-    pub(crate) fn start_on_terminal(line: &str, answer: &str) -> Self {
+    pub fn start_on_terminal(line: &str, answer: &str) -> Self {
         // A test suite that runs in the background ignores SIGINT, and its children inherit that.
         // `shell_command` puts `env` in front of this line, and the `env` option `--default-signal`
         // restores the handling of SIGINT.
@@ -111,7 +112,7 @@ impl Relay {
     }
 
     /// Presses Ctrl-C at the terminal of [`Relay::start_on_terminal`].
-    pub(crate) fn interrupt(&mut self) {
+    pub fn interrupt(&mut self) {
         self.process.write("\x03");
     }
 
@@ -126,32 +127,32 @@ impl Relay {
     }
 
     /// Starts the relay and waits until it streams.
-    pub(crate) async fn streaming(settings: &Settings) -> Self {
+    pub async fn streaming(settings: &Settings) -> Self {
         let mut relay = Self::start(settings);
         relay.wait_state("streaming").await;
         relay
     }
 
     /// Runs `pgoutbox init` as the administrator of `admin_url`, and asserts that it succeeds.
-    pub(crate) fn init(settings: &Settings, admin_url: &str) {
+    pub fn init(settings: &Settings, admin_url: &str) {
         let output = Self::command(settings, "init", &["--url", admin_url]);
         assert!(output.status.success(), "init: {}", combined_output(&output));
     }
 
     /// Like [`Self::init`], for tables that have rows. `choice` is `send` or `skip`.
-    pub(crate) fn init_with_existing(settings: &Settings, admin_url: &str, choice: &str) {
+    pub fn init_with_existing(settings: &Settings, admin_url: &str, choice: &str) {
         let output = Self::command(settings, "init", &["--url", admin_url, "--existing", choice]);
         assert!(output.status.success(), "init: {}", combined_output(&output));
     }
 
     /// Like [`Self::init`], for tables whose existing rows are not to be sent.
-    pub(crate) fn init_skipping_rows(settings: &Settings, admin_url: &str) {
+    pub fn init_skipping_rows(settings: &Settings, admin_url: &str) {
         let output = Self::command(settings, "init", &["--url", admin_url, "--existing", "skip"]);
         assert!(output.status.success(), "init: {}", combined_output(&output));
     }
 
     /// Runs `pgoutbox COMMAND -c FILE ARGUMENTS` to completion.
-    pub(crate) fn command(settings: &Settings, command: &str, arguments: &[&str]) -> Output {
+    pub fn command(settings: &Settings, command: &str, arguments: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
         file.command(command).args(arguments).stdin(Stdio::null()).output().unwrap()
     }
@@ -159,7 +160,7 @@ impl Relay {
     /// Runs `pgoutbox COMMAND WORDS -c FILE` to completion, for commands with subcommands, such as
     /// `parked list`. Unlike [`Self::command`], it applies neither the sabotage nor the short
     /// waits of `settings`.
-    pub(crate) fn subcommand(settings: &Settings, command: &str, words: &[&str]) -> Output {
+    pub fn subcommand(settings: &Settings, command: &str, words: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
         let mut process = file.binary.command(&[&[command], words].concat());
         process.envs(settings.environment.clone()).stdin(Stdio::null()).output().unwrap()
@@ -168,7 +169,7 @@ impl Relay {
     /// Runs a `pgoutbox` command line, usually from a printed fix, with the configuration
     /// `settings`. Asserts that it succeeds, and returns its standard output followed by its
     /// standard error.
-    pub(crate) fn run_command_line(settings: &Settings, line: &str) -> String {
+    pub fn run_command_line(settings: &Settings, line: &str) -> String {
         // The line has the form `pgoutbox COMMAND [-c FILE] ARGUMENTS`. The program's name and `-c
         // FILE` are left out, because `settings` determines the executable and the file.
         let words = line.split_whitespace().skip(1).collect::<Vec<_>>();
@@ -180,17 +181,17 @@ impl Relay {
         combined_output(&output)
     }
 
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.process.pid()
     }
 
     /// Returns everything that the process has printed so far.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         self.lines.lock().unwrap().join("\n")
     }
 
     /// Returns the complete output of the process, which must have exited.
-    pub(crate) fn whole_log(&mut self) -> String {
+    pub fn whole_log(&mut self) -> String {
         assert!(self.process.exit_status().is_some(), "the relay is still running");
         for collector in self.collectors.drain(..) {
             collector.join().unwrap();
@@ -199,7 +200,7 @@ impl Relay {
     }
 
     /// The events that a stdout sink has printed so far.
-    pub(crate) fn printed(&self) -> Vec<Value> {
+    pub fn printed(&self) -> Vec<Value> {
         let lines = self.lines.lock().unwrap();
         // The sink prints each event as a JSON object whose first member is `id`, which tells it
         // apart from a log line.
@@ -208,7 +209,7 @@ impl Relay {
     }
 
     /// Waits until a stdout sink has printed at least `count` events, and returns all of them.
-    pub(crate) async fn wait_printed(&mut self, count: usize) -> Vec<Value> {
+    pub async fn wait_printed(&mut self, count: usize) -> Vec<Value> {
         let lines = Arc::clone(&self.lines);
         let is_event = |line: &&String| line.starts_with("{\"id\":");
         self.wait(&format!("{count} events on standard output"), async || {
@@ -220,7 +221,7 @@ impl Relay {
     }
 
     /// Waits for a line that contains all of `words`, and returns it.
-    pub(crate) async fn wait_for_log(&mut self, words: &[&str]) -> String {
+    pub async fn wait_for_log(&mut self, words: &[&str]) -> String {
         let lines = Arc::clone(&self.lines);
         let mut searched = 0;
         self.wait(&format!("a log line with {words:?}"), async || {
@@ -235,32 +236,28 @@ impl Relay {
 
     /// Requests `path` from the HTTP endpoint. Returns the status code and the body, or `None` if
     /// there is no response.
-    pub(crate) async fn get(&self, path: &str) -> Option<(u16, String)> {
+    pub async fn get(&self, path: &str) -> Option<(u16, String)> {
         http::get(self.port, path).await
     }
 
     /// Returns the JSON of `/status`, or `None` if there is no response.
-    pub(crate) async fn status(&self) -> Option<Value> {
+    pub async fn status(&self) -> Option<Value> {
         status(self.port).await
     }
 
     /// The state that `/status` shows.
-    pub(crate) async fn state(&self) -> Option<String> {
+    pub async fn state(&self) -> Option<String> {
         Some(self.status().await?.get("state")?.as_str()?.to_owned())
     }
 
     /// Waits until `/status` shows `state`.
-    pub(crate) async fn wait_state(&mut self, state: &str) {
+    pub async fn wait_state(&mut self, state: &str) {
         self.wait_status(&format!("state `{state}`"), |status| status["state"] == state).await;
     }
 
     /// Waits until `/status` meets `condition`, and returns it. `what` describes the wait if it
     /// times out.
-    pub(crate) async fn wait_status(
-        &mut self,
-        what: &str,
-        condition: impl Fn(&Value) -> bool,
-    ) -> Value {
+    pub async fn wait_status(&mut self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let port = self.port;
         self.wait(what, async || {
             // The wait continues for as long as any of these fields changes.
@@ -277,7 +274,7 @@ impl Relay {
 
     /// Returns the sum of a metric's series that have all of `labels`, each written as
     /// `name="value"`. Returns `None` if no series matches or the request fails.
-    pub(crate) async fn metric(&self, name: &str, labels: &[&str]) -> Option<f64> {
+    pub async fn metric(&self, name: &str, labels: &[&str]) -> Option<f64> {
         let (_code, body) = self.get("/metrics").await?;
         sum_samples(&body, name, labels)
     }
@@ -285,7 +282,7 @@ impl Relay {
     /// Like [`Self::metric`], but returns 0 if no series matches, because a counter has no sample
     /// until its first increment. A request without a response is repeated, because it can time
     /// out on a busy machine.
-    pub(crate) async fn counter(&self, name: &str, labels: &[&str]) -> f64 {
+    pub async fn counter(&self, name: &str, labels: &[&str]) -> f64 {
         let (code, body) = wait_until("the metrics", async || self.get("/metrics").await).await;
         assert_eq!(code, 200, "{body}");
         sum_samples(&body, name, labels).unwrap_or(0.0)
@@ -293,7 +290,7 @@ impl Relay {
 
     /// Returns the peak resident memory in bytes. It excludes file-backed pages, because an
     /// unoptimized executable has many of them and the kernel can reclaim them.
-    pub(crate) fn peak_memory(&self) -> u64 {
+    pub fn peak_memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         // A line looks like `VmHWM: 1234 kB`. `VmHWM` is the peak resident size, and `RssFile` the
         // current size of file-backed pages.
@@ -305,44 +302,44 @@ impl Relay {
     }
 
     /// Rewrites the configuration file with `settings`, and sends SIGHUP.
-    pub(crate) fn reload(&self, settings: &Settings) {
+    pub fn reload(&self, settings: &Settings) {
         self.rewrite_config(settings);
         self.signal("HUP");
     }
 
     /// Rewrites the configuration file with `settings`, without telling the relay.
-    pub(crate) fn rewrite_config(&self, settings: &Settings) {
+    pub fn rewrite_config(&self, settings: &Settings) {
         self.file.as_ref().unwrap().binary.configure(&settings.text());
     }
 
     /// Sends later HTTP requests to the port in `settings`, for example after a reload has moved
     /// the endpoint.
-    pub(crate) fn use_http_port_of(&mut self, settings: &Settings) {
+    pub fn use_http_port_of(&mut self, settings: &Settings) {
         self.port = settings.http_port();
     }
 
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.process.kill();
     }
 
     /// Sends a signal by its name without `SIG`.
-    pub(crate) fn signal(&self, signal: &str) {
+    pub fn signal(&self, signal: &str) {
         self.process.signal(signal);
     }
 
     /// Sends SIGTERM, and waits for the process to exit.
-    pub(crate) async fn terminate(&mut self) -> ExitStatus {
+    pub async fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.wait_exit().await
     }
 
     /// Returns the exit status, or `None` while the process is running.
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.exit_status()
     }
 
     /// Waits for the process to exit on its own.
-    pub(crate) async fn wait_exit(&mut self) -> ExitStatus {
+    pub async fn wait_exit(&mut self) -> ExitStatus {
         self.process.wait().await
     }
 
@@ -397,7 +394,7 @@ fn spawn_line_collector(stream: impl Read + Send + 'static, lines: &Lines) -> Jo
 /// Returns a command that runs `line` in a shell, with the built `pgoutbox` on the `PATH`. The line
 /// is passed to `env`, so it may begin with variable assignments.
 fn shell_command(line: &str) -> Command {
-    let folder = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap();
+    let folder = Path::new(binary::program()).parent().unwrap();
     let mut command = Command::new("sh");
     command.args(["-c", &format!("exec env {line}")]);
     command.env("PATH", format!("{}:{}", folder.display(), env::var("PATH").unwrap()));

@@ -16,7 +16,7 @@ use crate::common::shared_servers::address;
 
 /// The PostgreSQL version on which a test runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Server {
+pub enum Server {
     /// The oldest version that is supported.
     Oldest,
     /// The newest version that is supported.
@@ -24,11 +24,11 @@ pub(crate) enum Server {
 }
 
 impl Server {
-    pub(crate) const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
+    pub const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
 
     /// Returns the major version. That of `Newest` varies, because `dev/services` falls back to the
     /// Linux distribution's PostgreSQL if it cannot download the intended release.
-    pub(crate) fn major(self) -> u8 {
+    pub fn major(self) -> u8 {
         match self {
             Self::Oldest => 15,
             Self::Newest => required_env_var("POSTGRES_VERSION").parse().unwrap(),
@@ -36,7 +36,7 @@ impl Server {
     }
 
     /// The shared server of this version.
-    pub(crate) fn cluster(self) -> Cluster {
+    pub fn cluster(self) -> Cluster {
         let name = match self {
             Self::Oldest => "POSTGRES_OLDEST_URL",
             Self::Newest => "POSTGRES_URL",
@@ -45,7 +45,7 @@ impl Server {
     }
 
     /// Returns the `bin` directory of this version.
-    pub(crate) fn programs(self) -> PathBuf {
+    pub fn programs(self) -> PathBuf {
         PathBuf::from(required_env_var(match self {
             Self::Oldest => "POSTGRES_OLDEST_BIN",
             Self::Newest => "POSTGRES_BIN",
@@ -55,13 +55,13 @@ impl Server {
 
 /// Returns a command for a PostgreSQL client program, such as `psql`, that works with a server of
 /// any version.
-pub(crate) fn postgres_client(program: &str) -> Command {
+pub fn postgres_client(program: &str) -> Command {
     Command::new(Server::Newest.programs().join(program))
 }
 
 /// The RabbitMQ version on which a test runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RabbitVersion {
+pub enum RabbitVersion {
     /// Version 3.10.
     Oldest,
     /// Version 4.2, or the version that the Linux distribution provides.
@@ -69,10 +69,10 @@ pub(crate) enum RabbitVersion {
 }
 
 impl RabbitVersion {
-    pub(crate) const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
+    pub const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
 
     /// The shared node of this version.
-    pub(crate) fn node(self) -> RabbitNode {
+    pub fn node(self) -> RabbitNode {
         RabbitNode {
             port: self.port("URL"),
             tls_port: self.port("TLS_URL"),
@@ -85,13 +85,13 @@ impl RabbitVersion {
     }
 
     /// Where this version is installed.
-    pub(crate) fn home(self) -> PathBuf {
+    pub fn home(self) -> PathBuf {
         required_env_var(&self.variable_name("HOME")).into()
     }
 
     /// Returns the PostgreSQL version to pair with this one, so that two runs cover both versions
     /// of both servers.
-    pub(crate) fn postgres(self) -> Server {
+    pub fn postgres(self) -> Server {
         match self {
             Self::Oldest => Server::Oldest,
             Self::Newest => Server::Newest,
@@ -115,16 +115,16 @@ impl RabbitVersion {
 
 /// Returns the port of the Erlang port mapper (epmd), through which RabbitMQ's CLI tools find a
 /// node.
-pub(crate) fn rabbit_port_mapper() -> u16 {
+pub fn rabbit_port_mapper() -> u16 {
     address("rabbitmq", "AMQP_EPMD_PORT").parse().unwrap()
 }
 
 /// The shared broker's `host:port`.
-pub(crate) fn kafka_brokers() -> String {
+pub fn kafka_brokers() -> String {
     address("kafka", "KAFKA_BROKERS")
 }
 
-pub(crate) fn alertmanager() -> PathBuf {
+pub fn alertmanager() -> PathBuf {
     PathBuf::from(required_env_var("ALERTMANAGER"))
 }
 
@@ -141,43 +141,43 @@ pub(super) fn valgrind() -> PathBuf {
     PathBuf::from(required_env_var("VALGRIND"))
 }
 
-pub(crate) fn pgbouncer() -> PathBuf {
+pub fn pgbouncer() -> PathBuf {
     PathBuf::from(required_env_var("PGBOUNCER"))
 }
 
 /// Returns the path of the Java argument file (`@file`) that starts a schema registry.
-pub(crate) fn registry_arguments() -> String {
+pub fn registry_arguments() -> String {
     required_env_var("REGISTRY_ARGUMENTS")
 }
 
 /// Returns the path of a `java` executable that can run Kafka.
-pub(crate) fn java() -> PathBuf {
+pub fn java() -> PathBuf {
     PathBuf::from(required_env_var("JAVA"))
 }
 
 /// The folder of Kafka's jars.
-pub(crate) fn kafka_libraries() -> String {
+pub fn kafka_libraries() -> String {
     required_env_var("KAFKA_LIBS")
 }
 
 /// Returns the path of the Java argument file (`@file`) with Kafka's class path and the JVM options
 /// for a fast start.
-pub(crate) fn kafka_arguments() -> String {
+pub fn kafka_arguments() -> String {
     required_env_var("KAFKA_ARGUMENTS")
 }
 
 /// Returns the path of the Log4j configuration for Kafka's programs.
-pub(crate) fn kafka_log_settings() -> String {
+pub fn kafka_log_settings() -> String {
     required_env_var("KAFKA_CONF") + "/log4j2.properties"
 }
 
 /// The directory of Debezium's libraries, and those of the Kafka Connect that it runs in.
-pub(crate) fn debezium_libraries() -> String {
+pub fn debezium_libraries() -> String {
     required_env_var("DEBEZIUM_LIBS")
 }
 
 /// The address of the shared Cassandra node.
-pub(crate) fn cassandra_node() -> String {
+pub fn cassandra_node() -> String {
     address("cassandra", "CASSANDRA_NODES")
 }
 

@@ -8,30 +8,31 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::{Database, EXCHANGE, Rabbit, Topics};
+use crate::common::binary;
 use crate::common::port::{free_port, free_ports};
 
 /// A relay's configuration, and the executable and environment with which it runs.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// The content of the configuration file.
     file: Value,
     /// If set, this text is written to the configuration file instead of `file`.
     literal_yaml: Option<String>,
     /// The `pgoutbox` executable. Benchmarks change it to compare an older build with this one.
-    pub(crate) program: PathBuf,
+    pub program: PathBuf,
     /// The fault to inject into the relay and its commands.
-    pub(crate) sabotage: Option<&'static str>,
+    pub sabotage: Option<&'static str>,
     /// Whether [`Settings::with_short_waits`] applies.
-    pub(crate) has_short_waits: bool,
+    pub has_short_waits: bool,
     /// Additional environment variables for the relay and its commands.
-    pub(crate) environment: Vec<(&'static str, String)>,
+    pub environment: Vec<(&'static str, String)>,
 }
 
 impl Settings {
     /// Configures a relay from `public.outbox` to Kafka, with one topic per aggregate type, under
     /// the test's topic prefix. It logs in as the database's relay role, which owns nothing.
     /// The slot and publication have the database's name.
-    pub(crate) fn new(database: &Database, topics: &Topics) -> Self {
+    pub fn new(database: &Database, topics: &Topics) -> Self {
         let brokers: Vec<&str> = topics.brokers().split(',').collect();
         Self::from(json!({
             "name": "orders",
@@ -49,7 +50,7 @@ impl Settings {
 
     /// Like [`Self::new`], but delivers to RabbitMQ, with the aggregate type as the routing key.
     /// [`Rabbit::create_layout`] creates the exchange and a queue for each type.
-    pub(crate) fn rabbit(database: &Database, rabbit: &Rabbit) -> Self {
+    pub fn rabbit(database: &Database, rabbit: &Rabbit) -> Self {
         Self::from(json!({
             "name": "orders",
             "source": {"postgres": {
@@ -67,7 +68,7 @@ impl Settings {
     }
 
     /// Like [`Self::new`], but prints the events to standard output.
-    pub(crate) fn stdout(database: &Database) -> Self {
+    pub fn stdout(database: &Database) -> Self {
         Self::from(json!({
             "name": "orders",
             "source": {"postgres": {
@@ -82,7 +83,7 @@ impl Settings {
 
     /// Configures only the database URL and a free HTTP port, and leaves everything else at its
     /// default.
-    pub(crate) fn bare(database: &Database) -> Self {
+    pub fn bare(database: &Database) -> Self {
         Self::from(json!({
             "source": {"postgres": {"url": database.relay_url()}},
             "http": {"listen": format!("127.0.0.1:{}", free_port())},
@@ -92,7 +93,7 @@ impl Settings {
     /// Sets the key at a dotted path, such as `source.postgres.window`. A number indexes an array,
     /// as in `routes.0.topic`.
     #[must_use]
-    pub(crate) fn with(mut self, path: &str, value: impl Into<Value>) -> Self {
+    pub fn with(mut self, path: &str, value: impl Into<Value>) -> Self {
         let mut target = &mut self.file;
         for key in path.split('.') {
             target = match key.parse::<usize>() {
@@ -107,7 +108,7 @@ impl Settings {
     /// Makes the relay halt on a rejected or unmatched event instead of parking it. The confirmed
     /// position then stays before that event until an operator intervenes.
     #[must_use]
-    pub(crate) fn halting(mut self) -> Self {
+    pub fn halting(mut self) -> Self {
         let routes =
             self.file.get_mut("routes").and_then(Value::as_array_mut).into_iter().flatten();
         for route in routes.filter(|route| route["drop"] != true) {
@@ -120,27 +121,27 @@ impl Settings {
     /// test of `parked retry`, because the automatic retry would make the test pass even if
     /// that command did nothing.
     #[must_use]
-    pub(crate) fn with_short_waits(self) -> Self {
+    pub fn with_short_waits(self) -> Self {
         Self { has_short_waits: true, ..self }
     }
 
     /// Makes all instances with this setting count as having the same configuration, so that each
     /// can have its own link to a broker.
     #[must_use]
-    pub(crate) fn with_shared_digest(mut self) -> Self {
+    pub fn with_shared_digest(mut self) -> Self {
         self.environment.push(("PGOUTBOX_CONFIG_DIGEST", "shared".to_owned()));
         self
     }
 
     /// Makes each Kafka sink change its number of producers every second, to 2, 4, 8 and 1 in turn.
-    pub(crate) fn with_forced_resizes(mut self) -> Self {
+    pub fn with_forced_resizes(mut self) -> Self {
         self.environment.push(("PGOUTBOX_RESIZE_MS", "1000".to_owned()));
         self
     }
 
     /// Makes each Kafka sink retire (forget) its topics every second, as if they had long been
     /// idle, unless they have events in flight.
-    pub(crate) fn with_eager_topic_retirement(mut self) -> Self {
+    pub fn with_eager_topic_retirement(mut self) -> Self {
         self.environment.push(("PGOUTBOX_RETIRE_TOPICS", "1".to_owned()));
         self
     }
@@ -148,28 +149,28 @@ impl Settings {
     /// Makes the Kafka sink `events` send every unconfirmed event again. A test needs this to see
     /// in the topic which events a session has read again.
     #[must_use]
-    pub(crate) fn without_duplicate_prevention(self) -> Self {
+    pub fn without_duplicate_prevention(self) -> Self {
         self.with("sinks.events.kafka.prevent_duplicates", false)
     }
 
     /// Sets a librdkafka property of the sink `events`. [`Self::with`] cannot, because the property
     /// names contain dots.
     #[must_use]
-    pub(crate) fn with_kafka_property(mut self, name: &str, value: &str) -> Self {
+    pub fn with_kafka_property(mut self, name: &str, value: &str) -> Self {
         self.file["sinks"]["events"]["kafka"]["properties"][name] = value.into();
         self
     }
 
     /// Chooses a new HTTP port, so that a second relay can run beside the first.
     #[must_use]
-    pub(crate) fn with_free_http_port(self) -> Self {
+    pub fn with_free_http_port(self) -> Self {
         self.with("http.listen", format!("127.0.0.1:{}", free_port()))
     }
 
     /// Configures a set of `count` shards, with a free HTTP port for each. A count of 1 gives an
     /// ordinary relay.
     #[must_use]
-    pub(crate) fn with_shards(self, count: u16) -> Self {
+    pub fn with_shards(self, count: u16) -> Self {
         // Each shard listens on the configured port plus its index. `free_ports` returns the first
         // of `count` consecutive ports.
         let this = self.with("http.listen", format!("127.0.0.1:{}", free_ports(count)));
@@ -177,33 +178,33 @@ impl Settings {
     }
 
     /// Uses `yaml` verbatim, and appends an `http` section with a free port.
-    pub(crate) fn from_yaml(yaml: &str) -> Self {
+    pub fn from_yaml(yaml: &str) -> Self {
         let this = Self::from(json!({})).with_free_http_port();
         let written = Some(format!("{yaml}\nhttp: {}\n", this.file["http"]));
         Self { literal_yaml: written, ..this }
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let json = || serde_json::to_string_pretty(&self.file).unwrap();
         self.literal_yaml.clone().unwrap_or_else(json)
     }
 
     /// Returns the content of the file for the relay `name` in a directory of relays, which must
     /// have that name and no `http` section.
-    pub(crate) fn for_fleet(&self, name: &str) -> Value {
+    pub fn for_fleet(&self, name: &str) -> Value {
         let mut file = self.file.clone();
         file["name"] = name.into();
         file.as_object_mut().unwrap().remove("http");
         file
     }
 
-    pub(crate) fn http_port(&self) -> u16 {
+    pub fn http_port(&self) -> u16 {
         let address = self.file["http"]["listen"].as_str().unwrap();
         address.rsplit(':').next().unwrap().parse().unwrap()
     }
 
     /// Returns the link that opens the web UI as an operator.
-    pub(crate) fn web_ui_link(&self) -> String {
+    pub fn web_ui_link(&self) -> String {
         format!("http://127.0.0.1:{}/#token={}", self.http_port(), crate::common::http::TOKEN)
     }
 }
@@ -212,7 +213,7 @@ impl From<Value> for Settings {
     fn from(file: Value) -> Self {
         // `TEST_BIN` lets the tests run another build, such as one for a different CPU
         // architecture.
-        let program = env::var_os("TEST_BIN").unwrap_or(env!("CARGO_BIN_EXE_pgoutbox").into());
+        let program = env::var_os("TEST_BIN").unwrap_or(binary::program().into());
         Self {
             file,
             literal_yaml: None,

@@ -15,7 +15,7 @@ use crate::support::{Database, Relay, Server, Settings};
 /// How many ordering keys [`SinkOutbox::insert_many`] uses in turn.
 const KEY_COUNT: u32 = 20;
 
-pub(super) struct SinkOutbox {
+pub struct SinkOutbox {
     pub database: Database,
     pub settings: Settings,
     /// The only route in `settings`.
@@ -24,24 +24,24 @@ pub(super) struct SinkOutbox {
 
 impl SinkOutbox {
     /// Creates the outbox in a new database and runs `init`. The sink is named `out`.
-    pub(super) async fn create(sink: Value, route: Value) -> Self {
+    pub async fn create(sink: Value, route: Value) -> Self {
         Self::create_in(Database::create(Server::Newest, "sink").await, sink, route).await
     }
 
     /// Like [`Self::create`], for a sink that reaches an SQS or SNS emulator at `port`, with dummy
     /// credentials.
-    pub(super) async fn create_for_emulator(emulator: &Emulator, port: u16) -> Self {
+    pub async fn create_for_emulator(emulator: &Emulator, port: u16) -> Self {
         let database = Database::create(Server::Newest, "sink").await;
         let sink = emulator.sink_through(port);
         Self::create_with_environment(database, sink, emulator.route(), &DUMMY_AWS_ENVIRONMENT)
             .await
     }
 
-    pub(super) async fn create_in(database: Database, sink: Value, route: Value) -> Self {
+    pub async fn create_in(database: Database, sink: Value, route: Value) -> Self {
         Box::pin(Self::create_with_environment(database, sink, route, &[])).await
     }
 
-    pub(super) async fn create_with_environment(
+    pub async fn create_with_environment(
         database: Database,
         sink: Value,
         route: Value,
@@ -63,7 +63,7 @@ impl SinkOutbox {
     }
 
     /// Inserts one event for each number in the range, in one statement.
-    pub(super) async fn insert_many(&self, Range { start, end }: Range<u32>) {
+    pub async fn insert_many(&self, Range { start, end }: Range<u32>) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
              SELECT 'order', n % {KEY_COUNT}, 'happened', jsonb_build_object('n', n) FROM generate_series({start}, {end} - 1) n"
@@ -72,7 +72,7 @@ impl SinkOutbox {
     }
 
     /// Inserts one event for each number in the range, each with a key of its own.
-    pub(super) async fn insert_with_distinct_keys(
+    pub async fn insert_with_distinct_keys(
         &self,
         aggregate_type: &str,
         Range { start, end }: Range<u32>,
@@ -85,7 +85,7 @@ impl SinkOutbox {
         self.database.sql().run(&insert).await;
     }
 
-    pub(super) async fn insert_with_padding_and_headers(
+    pub async fn insert_with_padding_and_headers(
         &self,
         key: &str,
         n: u32,
@@ -100,7 +100,7 @@ impl SinkOutbox {
     }
 
     /// Waits until everything is confirmed, and exactly these events are parked.
-    pub(super) async fn wait_settled_with_parked(&self, parked: impl IntoIterator<Item = u32>) {
+    pub async fn wait_settled_with_parked(&self, parked: impl IntoIterator<Item = u32>) {
         self.database.wait_confirmed(self.database.wal_end().await).await;
         self.database.wait_parked(parked).await;
     }
@@ -108,22 +108,18 @@ impl SinkOutbox {
 
 /// Runs a pgoutbox command. Returns whether it succeeded, and its standard output followed by its
 /// standard error.
-pub(super) fn run_pgoutbox(
-    settings: &Settings,
-    command: &str,
-    arguments: &[&str],
-) -> (bool, String) {
+pub fn run_pgoutbox(settings: &Settings, command: &str, arguments: &[&str]) -> (bool, String) {
     let output = Relay::command(settings, command, arguments);
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-pub(super) fn event_number_in(body: &[u8]) -> u32 {
+pub fn event_number_in(body: &[u8]) -> u32 {
     serde_json::from_slice::<Value>(body).unwrap()["n"].as_u64().unwrap().try_into().unwrap()
 }
 
 /// Asserts that `numbers` has all the events `0..count` of [`SinkOutbox::insert_many`], and that
 /// their first deliveries are in order for each key.
-pub(super) fn assert_complete_and_ordered(numbers: &[u32], count: u32) {
+pub fn assert_complete_and_ordered(numbers: &[u32], count: u32) {
     let mut seen = BTreeSet::new();
     let mut newest_by_key = BTreeMap::new();
     for &n in numbers {

@@ -8,20 +8,20 @@ use std::path::Path;
 use regex::Regex;
 use serde_json::Value;
 
-pub(crate) type Entries = BTreeSet<String>;
+use crate::common::REPOSITORY;
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+pub type Entries = BTreeSet<String>;
 
 /// Returns the entries of `file` in `tests/surface`.
-pub(crate) fn read_list(file: &str) -> Entries {
-    let text = fs::read_to_string(format!("{ROOT}/tests/surface/{file}")).unwrap();
+pub fn read_list(file: &str) -> Entries {
+    let text = fs::read_to_string(format!("{REPOSITORY}/tests/surface/{file}")).unwrap();
     let entries = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     entries.map(str::to_owned).collect()
 }
 
 /// Asserts that `file` lists exactly the `observed` entries.
 #[track_caller]
-pub(super) fn assert_matches_list(file: &str, observed: &Entries) {
+pub fn assert_matches_list(file: &str, observed: &Entries) {
     let listed = read_list(file);
     let mut problems = String::new();
     for (advice, entries) in [
@@ -38,7 +38,7 @@ pub(super) fn assert_matches_list(file: &str, observed: &Entries) {
 
 /// Returns the path of every object member in `value`, such as `.sinks[].name`. Each path starts
 /// with `prefix`.
-pub(super) fn member_paths(prefix: &str, value: &Value) -> Entries {
+pub fn member_paths(prefix: &str, value: &Value) -> Entries {
     match value {
         Value::Array(items) => {
             items.iter().flat_map(|it| member_paths(&format!("{prefix}[]"), it)).collect()
@@ -55,14 +55,17 @@ pub(super) fn member_paths(prefix: &str, value: &Value) -> Entries {
 }
 
 /// Returns the first capture group of each match of the regular expression `pattern` in `text`.
-pub(crate) fn regex_captures(pattern: &str, text: &str) -> Entries {
+pub fn regex_captures(pattern: &str, text: &str) -> Entries {
     Regex::new(pattern).unwrap().captures_iter(text).map(|found| found[1].to_owned()).collect()
 }
 
 /// Returns the Rust code in these files and directories of the repository, without unit tests.
 /// Tests search it for names that the running program cannot list.
-pub(crate) fn read_source_code(relative_paths: &[&str]) -> String {
-    relative_paths.iter().map(|path| read_code_without_tests(&Path::new(ROOT).join(path))).collect()
+pub fn read_source_code(relative_paths: &[&str]) -> String {
+    relative_paths
+        .iter()
+        .map(|path| read_code_without_tests(&Path::new(REPOSITORY).join(path)))
+        .collect()
 }
 
 fn read_code_without_tests(path: &Path) -> String {

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 /// A running endpoint, which signs all its tokens with one new key. Dropping it stops it.
-pub(crate) struct TokenServer {
+pub struct TokenServer {
     port: u16,
     signer: Arc<Signer>,
     task: JoinHandle<()>,
@@ -37,7 +37,7 @@ impl Drop for TokenServer {
 }
 
 impl TokenServer {
-    pub(crate) async fn start(lifetime: Duration) -> Self {
+    pub async fn start(lifetime: Duration) -> Self {
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
@@ -55,12 +55,12 @@ impl TokenServer {
         Self { port, signer, task }
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}/token", self.port)
     }
 
     /// Returns the JSON Web Key Set (RFC 7517) with which a broker can verify the tokens.
-    pub(crate) fn keys(&self) -> Value {
+    pub fn keys(&self) -> Value {
         // The public key is an uncompressed curve point: a tag byte, and then 32 bytes each for x
         // and y.
         let (x, y) = self.signer.key.public_key().as_ref()[1..].split_at(32);
@@ -70,13 +70,13 @@ impl TokenServer {
     }
 
     /// Returns how many tokens have been issued over HTTP.
-    pub(crate) fn issued_count(&self) -> usize {
+    pub fn issued_count(&self) -> usize {
         self.signer.issued_count.load(Ordering::SeqCst)
     }
 
     /// Signs a token for `audience` without an HTTP request. It is valid for an hour, so that a
     /// test never has to renew it.
-    pub(crate) fn token(&self, audience: &str) -> String {
+    pub fn token(&self, audience: &str) -> String {
         self.signer.token(audience, Duration::from_secs(3600))
     }
 }

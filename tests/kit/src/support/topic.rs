@@ -26,44 +26,44 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The topics of one test. They are not deleted afterwards, because the brokers are discarded with
 /// all their data.
-pub(crate) struct Topics {
+pub struct Topics {
     brokers: String,
     prefix: String,
 }
 
 impl Topics {
     /// Chooses a unique prefix that contains `name_hint`. It creates no topic.
-    pub(crate) fn new(brokers: &str, name_hint: &str) -> Self {
+    pub fn new(brokers: &str, name_hint: &str) -> Self {
         let random = Uuid::new_v4().simple().to_string();
         Self { brokers: brokers.to_owned(), prefix: format!("it.{name_hint}.{}.", &random[..8]) }
     }
 
     /// Uses the full name `topic` as the prefix, so that the empty suffix identifies that topic.
-    pub(crate) fn named(brokers: &str, topic: &str) -> Self {
+    pub fn named(brokers: &str, topic: &str) -> Self {
         Self { brokers: brokers.to_owned(), prefix: topic.to_owned() }
     }
 
-    pub(crate) fn brokers(&self) -> &str {
+    pub fn brokers(&self) -> &str {
         &self.brokers
     }
 
-    pub(crate) fn prefix(&self) -> &str {
+    pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    pub(crate) fn name(&self, suffix: &str) -> String {
+    pub fn name(&self, suffix: &str) -> String {
         format!("{}{suffix}", self.prefix)
     }
 
     /// Creates a new admin client, because a reused one might still send its requests to a broker
     /// that was killed.
-    pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
+    pub fn admin(&self) -> AdminClient<DefaultClientContext> {
         ClientConfig::new().set("bootstrap.servers", &self.brokers).create().unwrap()
     }
 
     /// Creates a topic with the settings in `config`, and waits until it appears in a broker's
     /// metadata.
-    pub(crate) async fn create(
+    pub async fn create(
         &self,
         suffix: &str,
         partitions: i32,
@@ -98,7 +98,7 @@ impl Topics {
     }
 
     /// Creates a topic of one partition, with node 1 as its leader and node 2 as its follower.
-    pub(crate) async fn create_led_by_first(&self, suffix: &str) {
+    pub async fn create_led_by_first(&self, suffix: &str) {
         let name = self.name(suffix);
         let topic = NewTopic::new(&name, 1, TopicReplication::Variable(&[&[1, 2]]));
         let results = self.admin().create_topics([&topic], &admin_options()).await.unwrap();
@@ -108,13 +108,13 @@ impl Topics {
     }
 
     /// Creates an unreplicated topic with one partition on each of the nodes 1 and 2.
-    pub(crate) async fn create_spread(&self, suffix: &str) {
+    pub async fn create_spread(&self, suffix: &str) {
         self.create_on(suffix, &[&[1], &[2]]).await;
     }
 
     /// Creates a topic with an explicit assignment: `replicas` lists the node IDs of each
     /// partition.
-    pub(crate) async fn create_on(&self, suffix: &str, replicas: &[&[i32]]) {
+    pub async fn create_on(&self, suffix: &str, replicas: &[&[i32]]) {
         let name = self.name(suffix);
         let partitions = replicas.len().try_into().unwrap();
         let topic = NewTopic::new(&name, partitions, TopicReplication::Variable(replicas));
@@ -125,7 +125,7 @@ impl Topics {
     }
 
     /// Raises a topic's total number of partitions to `partitions`.
-    pub(crate) async fn increase_partitions_to(&self, suffix: &str, partitions: usize) {
+    pub async fn increase_partitions_to(&self, suffix: &str, partitions: usize) {
         let name = self.name(suffix);
         let change = NewPartitions::new(&name, partitions);
         let results = self.admin().create_partitions([&change], &admin_options()).await.unwrap();
@@ -136,7 +136,7 @@ impl Topics {
 
     /// Replaces all settings of a topic that are not defaults, and waits until a broker reports the
     /// new ones.
-    pub(crate) async fn configure(&self, suffix: &str, config: &[(&str, &str)]) {
+    pub async fn configure(&self, suffix: &str, config: &[(&str, &str)]) {
         let name = self.name(suffix);
         let mut change = AlterConfig::new(ResourceSpecifier::Topic(&name));
         for (key, value) in config {
@@ -158,12 +158,12 @@ impl Topics {
         .await;
     }
 
-    pub(crate) fn exists(&self, suffix: &str) -> bool {
+    pub fn exists(&self, suffix: &str) -> bool {
         self.partitions(suffix) > 0
     }
 
     /// Returns a topic's number of partitions, or 0 if it does not exist.
-    pub(crate) fn partitions(&self, suffix: &str) -> usize {
+    pub fn partitions(&self, suffix: &str) -> usize {
         let name = self.name(suffix);
         // This fetches all topics, because a request for one by its name might create it.
         let metadata = self.admin().inner().fetch_metadata(None, REQUEST_TIMEOUT).unwrap();
@@ -172,7 +172,7 @@ impl Topics {
     }
 
     /// Returns the number of replicas of a topic's first partition, or 0 if it does not exist.
-    pub(crate) fn replicas(&self, suffix: &str) -> usize {
+    pub fn replicas(&self, suffix: &str) -> usize {
         let name = self.name(suffix);
         let metadata = self.admin().inner().fetch_metadata(None, REQUEST_TIMEOUT).unwrap();
         let topic = metadata.topics().iter().find(|topic| topic.name() == name);
@@ -181,7 +181,7 @@ impl Topics {
     }
 
     /// Returns the value of a topic's setting, unless the topic has the brokers' default.
-    pub(crate) async fn own_setting(&self, suffix: &str, setting: &str) -> Option<String> {
+    pub async fn own_setting(&self, suffix: &str, setting: &str) -> Option<String> {
         let admin = self.admin();
         let name = self.name(suffix);
         let settings = async || config_overrides(&admin, &name).await;
@@ -189,7 +189,7 @@ impl Topics {
     }
 
     /// Deletes a topic, and waits until the broker reports it as unknown.
-    pub(crate) async fn delete(&self, suffix: &str) {
+    pub async fn delete(&self, suffix: &str) {
         let name = self.name(suffix);
         wait_until(&format!("{name} to go"), async || {
             match self.admin().delete_topics(&[&name], &admin_options()).await.unwrap().remove(0) {

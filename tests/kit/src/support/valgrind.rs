@@ -3,13 +3,13 @@
 //! The relay has jemalloc linked in. Valgrind must replace that allocator, or it would not know
 //! where any block ends.
 
-use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
 
 use super::services::valgrind;
 use super::{Relay, Settings, run_to_end};
+use crate::common::repo_path;
 
 const OPTIONS: [&str; 8] = [
     // This replaces `malloc` and `free` in the executable itself, and not only in the C library.
@@ -26,15 +26,15 @@ const OPTIONS: [&str; 8] = [
     concat!(
         "--suppressions=",
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/it/support/valgrind/suppressions.txt"
+        "/src/support/valgrind/suppressions.txt"
     ),
 ];
 
 /// A relay allocates far more blocks than this while it starts.
 const MIN_ALLOCATIONS: u64 = 1_000;
 
-pub(crate) struct RelayUnderValgrind {
-    pub(crate) relay: Relay,
+pub struct RelayUnderValgrind {
+    pub relay: Relay,
     /// This holds the library that `valgrind/jemalloc.c` is compiled to. The relay preloads it, so
     /// that valgrind also replaces jemalloc's own functions, such as `sdallocx`.
     _dir: TempDir,
@@ -42,11 +42,10 @@ pub(crate) struct RelayUnderValgrind {
 
 impl RelayUnderValgrind {
     /// Starts the relay and waits until it streams.
-    pub(crate) async fn streaming(settings: &Settings) -> Self {
+    pub async fn streaming(settings: &Settings) -> Self {
         let dir = TempDir::new().unwrap();
         let library = dir.path().join("jemalloc.so");
-        let source =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/support/valgrind/jemalloc.c");
+        let source = repo_path("tests/kit/src/support/valgrind/jemalloc.c");
         run_to_end(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source));
 
         let mut launcher = Command::new(valgrind());
@@ -57,7 +56,7 @@ impl RelayUnderValgrind {
     }
 
     /// Stops the relay, and asserts that valgrind has seen its allocations and found no error.
-    pub(crate) async fn stop_and_assert_clean(mut self) {
+    pub async fn stop_and_assert_clean(mut self) {
         let status = self.relay.terminate().await;
         let log = self.relay.whole_log();
         // Each of valgrind's lines begins with `==PID==`.

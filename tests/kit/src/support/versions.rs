@@ -5,14 +5,14 @@
 
 use std::env;
 
-pub(crate) fn is_soak() -> bool {
+pub fn is_soak() -> bool {
     env::var_os("PGOUTBOX_SOAK").is_some()
 }
 
 /// Returns the versions on which to run a test that does not depend on the version. A soak run uses
 /// both. Otherwise a hash of the test's name selects one, so that the choice is repeatable and each
 /// version gets about half of the tests.
-pub(crate) fn versions_of<T: Copy>(test_name: &str, [oldest, newest]: [T; 2]) -> Vec<T> {
+pub fn versions_of<T: Copy>(test_name: &str, [oldest, newest]: [T; 2]) -> Vec<T> {
     if is_soak() {
         return vec![oldest, newest];
     }
@@ -23,6 +23,6 @@ pub(crate) fn versions_of<T: Copy>(test_name: &str, [oldest, newest]: [T; 2]) ->
 
 /// Returns `full` in a soak run, and otherwise `small`, which must still be enough to exercise the
 /// behavior.
-pub(crate) fn small_unless_soak<T>(small: T, full: T) -> T {
+pub fn small_unless_soak<T>(small: T, full: T) -> T {
     if is_soak() { full } else { small }
 }

@@ -34,7 +34,7 @@ const HARD_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// # Panics
 ///
 /// Panics if the probe still returns `None` after the stall timeout.
-pub(crate) async fn wait_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn wait_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
     wait_while_progressing(what, async || probe().await.ok_or(())).await
 }
 
@@ -44,7 +44,7 @@ pub(crate) async fn wait_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
 /// # Panics
 ///
 /// Panics with the last progress if that stays unchanged for the stall timeout.
-pub(crate) async fn wait_while_progressing<T, S: PartialEq + Debug>(
+pub async fn wait_while_progressing<T, S: PartialEq + Debug>(
     what: &str,
     mut probe: impl AsyncFnMut() -> Result<T, S>,
 ) -> T {
@@ -66,7 +66,7 @@ pub(crate) async fn wait_while_progressing<T, S: PartialEq + Debug>(
 }
 
 /// Like [`wait_until`], but for a synchronous `condition` that blocks its thread.
-pub(crate) async fn wait_until_blocking(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn wait_until_blocking(what: &str, mut condition: impl FnMut() -> bool) {
     let mut timer = WaitTimer::new(what);
     while !tokio::task::block_in_place(&mut condition) {
         sleep(timer.next_pause_for_progress(())).await;
@@ -79,14 +79,14 @@ pub(crate) async fn wait_until_blocking(what: &str, mut condition: impl FnMut() 
 ///
 /// Panics if the step takes longer than [`STALL_TIMEOUT`], or the whole test run has taken too
 /// long.
-pub(crate) async fn with_stall_timeout<T>(what: &str, step: impl Future<Output = T>) -> T {
+pub async fn with_stall_timeout<T>(what: &str, step: impl Future<Output = T>) -> T {
     assert!(!is_run_too_long(), "the whole run took too long: {what}");
     let result = timeout(STALL_TIMEOUT, step).await;
     result.unwrap_or_else(|_| panic!("nothing moves any more: {what}"))
 }
 
 /// Paces the probes of one wait, and fails the test if its progress, of type `S`, stalls.
-pub(crate) struct WaitTimer<'a, S> {
+pub struct WaitTimer<'a, S> {
     what: &'a str,
     /// The progress that the previous probe reported, or `None` before the first probe.
     last_progress: Option<S>,
@@ -98,7 +98,7 @@ pub(crate) struct WaitTimer<'a, S> {
 }
 
 impl<'a, S: PartialEq + Debug> WaitTimer<'a, S> {
-    pub(crate) fn new(what: &'a str) -> Self {
+    pub fn new(what: &'a str) -> Self {
         Self {
             what,
             last_progress: None,
@@ -115,7 +115,7 @@ impl<'a, S: PartialEq + Debug> WaitTimer<'a, S> {
     ///
     /// Panics if the progress has been unchanged for too long, or the whole test run has taken too
     /// long.
-    pub(crate) fn next_pause_for_progress(&mut self, progress: S) -> Duration {
+    pub fn next_pause_for_progress(&mut self, progress: S) -> Duration {
         let what = self.what;
         if self.last_progress.as_ref() != Some(&progress) {
             self.paused_since_progress = Duration::ZERO;

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// A receiver on a loopback port. Dropping it stops it.
-pub(crate) struct Webhook {
+pub struct Webhook {
     port: u16,
     shared: Arc<Shared>,
     task: JoinHandle<()>,
@@ -25,14 +25,14 @@ struct Shared {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub struct Request {
     /// The request line and the headers.
-    pub(crate) head: String,
-    pub(crate) body: Value,
+    pub head: String,
+    pub body: Value,
 }
 
 impl Webhook {
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let shared = Arc::new(Shared {
@@ -44,26 +44,26 @@ impl Webhook {
         Self { port, shared, task }
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// Responds with the HTTP status `code` from now on. The initial status is 200.
-    pub(crate) fn set_response_status(&self, code: u16) {
+    pub fn set_response_status(&self, code: u16) {
         self.shared.response_status.store(code, Ordering::SeqCst);
     }
 
     /// Holds responses back until they are released. Requests are still recorded.
-    pub(crate) fn hold_responses(&self) {
+    pub fn hold_responses(&self) {
         self.shared.holds_responses.send_replace(true);
     }
 
-    pub(crate) fn release_responses(&self) {
+    pub fn release_responses(&self) {
         self.shared.holds_responses.send_replace(false);
     }
 
     /// Returns all requests so far, including those that got an error response.
-    pub(crate) fn requests(&self) -> Vec<Request> {
+    pub fn requests(&self) -> Vec<Request> {
         self.shared.requests.lock().unwrap().clone()
     }
 }

@@ -10,13 +10,20 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pgoutbox::internals::lsn::Lsn;
-use pgoutbox::internals::outbox::Position;
-use pgoutbox::internals::progress::{
-    self, BackfillOverlap, Catalog, Identity, OwnTransactions, OwnedState, SlotInfo,
-    Source as StateSource, State, StreamStart, backfill_start, next_session, untagged,
+use pgoutbox_outbox::Position;
+use pgoutbox_postgres_replication::Identity;
+use pgoutbox_postgres_replication::slot::{SlotInfo, untagged};
+use pgoutbox_postgres_source::progress::{
+    BackfillOverlap, OwnedState, backfill_start, next_session,
 };
-use pgoutbox::internals::relay::{Core, Effects, Pipeline, SessionStart, Storage};
+use pgoutbox_postgres_state::SessionAction;
+use pgoutbox_postgres_state::{Source as StateSource, State, StreamStart};
+use pgoutbox_postgres_store::OwnTransactions;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::backend::Storage;
+use pgoutbox_relay::core::{Core, Effects, Pipeline};
+use pgoutbox_relay::store::SessionStart;
 
 use super::{Barrier, Session, Source};
 use crate::postgres::actions::TableId;
@@ -82,7 +89,7 @@ impl<'a, 'h> Session<'a, 'h> {
             return None;
         }
 
-        let is_stream = action != progress::SessionAction::Backfill;
+        let is_stream = action != SessionAction::Backfill;
         if is_stream && world.knows_streamed && state.checkpoint.begin_stream(stream_start).is_err()
         {
             world.coverage.record(Reached::RejectedResume);
@@ -93,10 +100,9 @@ impl<'a, 'h> Session<'a, 'h> {
         world.coverage.record_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
         let is_gap_open = !settings.is_covered(&world.server.data.tables);
         world.coverage.record_if(Reached::BackfilledDuringGap, is_gap_open && !is_stream);
-        world.coverage.record_if(Reached::Drain, action == progress::SessionAction::FinishSlot);
+        world.coverage.record_if(Reached::Drain, action == SessionAction::FinishSlot);
         // A session that finishes the slot streams only up to the server's current snapshot.
-        let final_snapshot =
-            (action == progress::SessionAction::FinishSlot).then(|| snapshot(world));
+        let final_snapshot = (action == SessionAction::FinishSlot).then(|| snapshot(world));
         catalog.held = state.held_tables(config.source.postgres().unwrap(), &catalog);
         if !catalog.held.is_empty() {
             world.has_held_legacy = true;
@@ -108,7 +114,7 @@ impl<'a, 'h> Session<'a, 'h> {
         let position = state.checkpoint.position;
         // The slot may deliver parked events again from `redelivered_from` on. A backfill's source
         // is created further down, because it must see the opened store.
-        let (start, redelivered_from, source) = if action == progress::SessionAction::Backfill {
+        let (start, redelivered_from, source) = if action == SessionAction::Backfill {
             // Backfilled events get places after the last parked event that precedes `position`,
             // and before the slot's next commit.
             let last_parked = store.rows.keys().copied().rfind(|place| place.commit_lsn < position);
@@ -185,11 +191,11 @@ fn take_ownership(
     process: &mut Process,
     state: &mut State,
     catalog: &Catalog,
-    action: progress::SessionAction,
+    action: SessionAction,
 ) -> (Fence, OwnTransactions, MemoryStore, SessionStart) {
     let checkpoint = &mut state.checkpoint;
     let has_overlap = checkpoint.position < checkpoint.overlap_until;
-    if action == progress::SessionAction::Backfill {
+    if action == SessionAction::Backfill {
         checkpoint.overlap_until = UNKNOWN_OVERLAP_END;
     } else if checkpoint.overlap_until == UNKNOWN_OVERLAP_END {
         checkpoint.overlap_until = world.server.wal_end();
@@ -227,7 +233,7 @@ fn take_ownership(
     for table in catalog.tables.values() {
         remove_parked_copies(world, &mut store, state, catalog, table);
     }
-    if action == progress::SessionAction::Backfill {
+    if action == SessionAction::Backfill {
         note_overtaken_events(world, &store, state, &fence);
     }
     (fence, own_transactions, store, SessionStart { continues_overlap, ..SessionStart::default() })

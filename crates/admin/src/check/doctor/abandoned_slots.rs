@@ -3,15 +3,15 @@
 //!
 //! Such a slot retains WAL until the disk is full.
 
-use crate::postgres::monitor::InactiveSlot;
-use crate::postgres::preflight::Context;
-use crate::postgres::store;
-use crate::postgres::store::TableState;
-use crate::postgres::store::shards::members::Members;
-use crate::primitives::advice::DROP;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_bytes;
-use crate::report::finding::Finding;
+use pgoutbox_postgres::monitor::InactiveSlot;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_store as store;
+use pgoutbox_postgres_store::TableState;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_primitives::advice::DROP;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_bytes;
+use pgoutbox_report::finding::Finding;
 
 /// Returns a warning for each abandoned slot. `needs_own_slot` says that this relay reads the WAL,
 /// or has yet to drain its slot before it polls.
@@ -43,24 +43,25 @@ pub(super) async fn check(
 
     let finding = |abandoned: &InactiveSlot| {
         let is_own = config.source.slot.as_ref() == Some(&abandoned.slot);
-        abandoned.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" })
+        slot_finding(
+            &abandoned,
+            if is_own { "this relay (now in polling mode)" } else { "another relay" },
+        )
     };
     Ok(abandoned_slots.iter().map(finding).collect())
 }
 
-impl InactiveSlot {
-    /// Builds the warning for this slot. `owner` describes the relay that it belongs to.
-    fn finding(&self, owner: &str) -> Finding {
-        let Self { slot, kept: retained_bytes, since, may_drop } = self;
-        let message = format!(
-            "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
-            show_bytes(*retained_bytes as f64)
-        );
-        // `may_drop` says whether the connected role may delete the relay's stored state. If not,
-        // the suggested command needs an administrator's URL.
-        let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
-        let drop = DROP.with_args(["--slot", slot].iter().chain(admin));
-        Finding::warning(format!("slot `{slot}`"), message)
-            .fix(format!("start that relay, or drop the slot if it is no longer needed: `{drop}`"))
-    }
+/// Builds the warning for an inactive slot. `owner` describes the relay that it belongs to.
+fn slot_finding(inactive: &InactiveSlot, owner: &str) -> Finding {
+    let InactiveSlot { slot, kept: retained_bytes, since, may_drop } = inactive;
+    let message = format!(
+        "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
+        show_bytes(*retained_bytes as f64)
+    );
+    // `may_drop` says whether the connected role may delete the relay's stored state. If not,
+    // the suggested command needs an administrator's URL.
+    let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
+    let drop = DROP.with_args(["--slot", slot].iter().chain(admin));
+    Finding::warning(format!("slot `{slot}`"), message)
+        .fix(format!("start that relay, or drop the slot if it is no longer needed: `{drop}`"))
 }

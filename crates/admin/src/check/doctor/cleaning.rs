@@ -4,22 +4,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::default_partition::blocked_by_default_partition;
-use crate::admin::upkeep::{OtherRelays, Upkeep, UpkeepByOthers, any_relay};
-use crate::config::{OnOperation, Operation, RetentionConfig};
-use crate::postgres::jobs::retention::{
+use pgoutbox_config::{OnOperation, Operation, RetentionConfig};
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_jobs::retention::{
     CleanedTable, CleaningMethod, MissingPartitions, PARTITION_DAYS_AHEAD,
 };
-use crate::postgres::preflight::Context;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::setup::live;
-use crate::postgres::store::StoredState;
-use crate::postgres::table::Table;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{counted, show_duration};
-use crate::report::finding::{Finding, Level};
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{counted, show_duration};
+use pgoutbox_report::finding::{Finding, Level};
+
+use super::default_partition::blocked_by_default_partition;
+use crate::upkeep::{OtherRelays, Upkeep, UpkeepByOthers, any_relay};
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();

@@ -5,9 +5,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::postgres::preflight::Context;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 
 const NOW: &str = "SELECT extract(epoch FROM clock_timestamp())::float8";
 
@@ -60,8 +60,9 @@ fn skew_finding([before, server_time, after]: [f64; 3]) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_report::finding::Level;
+
     use super::*;
-    use crate::report::finding::Level;
 
     /// Asserts the severity of the finding for one reading, and returns its message.
     #[track_caller]

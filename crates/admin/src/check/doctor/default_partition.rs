@@ -1,13 +1,13 @@
 //! Explains, for `pgoutbox check`, why tomorrow's partition is missing: PostgreSQL cannot create it
 //! while the default partition has rows of that day.
 
-use crate::postgres::client::{HasSqlState as _, SqlState};
-use crate::postgres::preflight::Context;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::report::finding::Finding;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_client::{HasSqlState as _, SqlState};
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::finding::Finding;
 
 /// Returns the default partition of table `$1`, the partition key, and the start and end of
 /// tomorrow. The SQL session's time zone is UTC, like the bounds of the partitions.

@@ -5,17 +5,17 @@
 //! later can synchronize failover slots. Patroni, CloudNativePG and PlanetScale have their own
 //! settings for this, and Patroni drops slots that it does not know.
 
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_client::WithRemedy as _;
+use pgoutbox_postgres_client::{HostingPlatform, ManagedServer, Settings};
+use pgoutbox_postgres_replication::slot::SlotInfo;
+use pgoutbox_postgres_replication::standbys::{self, SlotCopy, StandbySlot};
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
+use pgoutbox_report::finding::Finding;
+use pgoutbox_report::finding::Remedy;
 use serde_json::json;
-
-use crate::postgres::client::{HostingPlatform, ManagedServer, Settings};
-use crate::postgres::preflight::Context;
-use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::replication::standbys::{self, SlotCopy, StandbySlot};
-use crate::primitives::advice::Advice;
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
-use crate::report::finding::Finding;
-use crate::report::finding::Remedy;
 
 /// Returns three values:
 ///

@@ -1,16 +1,15 @@
 //! Warns, in `pgoutbox check`, of `timestamp` columns that probably hold local time, although the
 //! relay reads them as UTC.
 
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::preflight::partition_key::find_key_column;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 use postgres_protocol::escape::escape_identifier;
-
-use crate::postgres::client::SqlSession;
-use crate::postgres::preflight::Context;
-use crate::postgres::preflight::partition_key::find_key_column;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 const CREATED_AT: &str = "created_at";
 

@@ -2,8 +2,8 @@
 //!
 //! That setting skips the rows that have a replication origin, which only the WAL records.
 
-use crate::config::{Origin, PostgresConfig, SourceMode};
-use crate::report::finding::Finding;
+use pgoutbox_config::{Origin, PostgresConfig, SourceMode};
+use pgoutbox_report::finding::Finding;
 
 /// Returns a warning if polling (`mode: table`) is combined with `origin: none`.
 pub(super) fn ignored_filter_warning(source: &PostgresConfig) -> Option<Finding> {

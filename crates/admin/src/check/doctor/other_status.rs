@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::OtherStatus;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 use tokio::time::Instant;
-
-use crate::postgres::preflight::Context;
-use crate::postgres::store::StoredState;
-use crate::postgres::table::OtherStatus;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 /// The time after which no further table is scanned, so that the check stays quick with many
 /// tables.

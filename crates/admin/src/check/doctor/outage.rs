@@ -3,13 +3,13 @@
 //! `wal_budget` is the lag at which the relay parks waiting events to release WAL. `on_slot_lost`
 //! lets the relay replace an invalidated slot, and backfill the missed rows.
 
-use crate::config::WalBudget;
-use crate::postgres::preflight::Context;
-use crate::postgres::preflight::recovery::table_obstacle;
-use crate::primitives::advice::Advice;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_bytes;
-use crate::report::finding::Finding;
+use pgoutbox_config::WalBudget;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::preflight::recovery::table_obstacle;
+use pgoutbox_primitives::advice::Advice;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_bytes;
+use pgoutbox_report::finding::Finding;
 
 /// Returns the slot's WAL limit in bytes, or -1 if there is none.
 const SLOT_LIMIT: &str = "SELECT pg_size_bytes(current_setting('max_slot_wal_keep_size'))";

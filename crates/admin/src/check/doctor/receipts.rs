@@ -1,16 +1,16 @@
 //! Reports, for `pgoutbox check`, whether receipts are stored, what the audit has found, and which
 //! tables it leaves out.
 
-use crate::config::Origin;
-use crate::postgres::jobs::audit::{omission_reason, postponement_reason};
-use crate::postgres::preflight::Context;
-use crate::postgres::store::StoredState;
-use crate::postgres::store::receipts::AuditStore;
-use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::report::finding::Finding;
+use pgoutbox_config::Origin;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_jobs::audit::{omission_reason, postponement_reason};
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_store::receipts::AuditStore;
+use pgoutbox_postgres_store::receipts::schema::{self, ReceiptAccess};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::finding::Finding;
 
 const SUBJECT: &str = "receipts";
 /// How many unaudited tables are listed by name. Further ones are only counted.

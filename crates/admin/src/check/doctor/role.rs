@@ -4,14 +4,13 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_replication::sender_timeout;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{show_duration, show_seconds};
+use pgoutbox_report::finding::Finding;
 use postgres_protocol::escape::escape_identifier;
-
-use crate::postgres::client::Settings;
-use crate::postgres::preflight::Context;
-use crate::postgres::replication::sender_timeout;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{show_duration, show_seconds};
-use crate::report::finding::Finding;
 
 /// Returns five columns: whether the role can see other sessions, its connection limit, that of the
 /// database, the seconds until its password expires, and `tcp_user_timeout` in milliseconds.

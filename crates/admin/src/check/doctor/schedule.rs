@@ -1,10 +1,10 @@
 //! Checks, for `pgoutbox check`, that scheduled events reach their outbox.
 
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables};
-use crate::postgres::preflight::Context;
-use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_jobs::schedule::{ScheduleTable, existing_tables};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::{Finding, Level};
 
 const SUBJECT: &str = "schedule";
 

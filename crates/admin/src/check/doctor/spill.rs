@@ -2,11 +2,11 @@
 //! transactions to the server's disk. With that setting, the server sends a large transaction
 //! before its commit instead.
 
-use crate::postgres::preflight::Context;
-use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::show_bytes;
-use crate::report::finding::Finding;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::show_bytes;
+use pgoutbox_report::finding::Finding;
 
 /// Returns how many bytes the slot `$1` has spilled, or no row if it has spilled nothing.
 const SPILLED: &str = "SELECT spill_bytes::float8 FROM pg_stat_replication_slots WHERE slot_name = $1::text AND spill_bytes > 0";

@@ -1,17 +1,16 @@
 //! Checks the outbox tables, for `pgoutbox check`. It warns of invalid indexes, which slow down
 //! inserts, and of anything that would prevent a complete and ordered backfill after a lost slot.
 
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::preflight::table::subject;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 use postgres_protocol::escape::escape_identifier;
-
-use crate::postgres::preflight::Context;
-use crate::postgres::preflight::table::subject;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::StoredState;
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 /// Returns these properties of table `$1.$2`:
 ///

@@ -3,14 +3,13 @@
 //!
 //! The relay advances its slot past their inserts without sending them.
 
+use pgoutbox_config::{ColumnConfig, TableConfig};
+use pgoutbox_outbox::Role;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
 use serde::Deserialize;
-
-use crate::config::{ColumnConfig, TableConfig};
-use crate::outbox::Role;
-use crate::postgres::preflight::Context;
-use crate::postgres::store::relay_row::relays;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 const MAX_LISTED_TABLES: usize = 5;
 

@@ -8,16 +8,17 @@
 use std::io;
 use std::path::Path;
 
-use crate::config::WalVolume;
-use crate::postgres::client::{HasSqlState as _, ManagedServer, SqlSession, SqlState};
-use crate::postgres::preflight::Context;
-use crate::postgres::preflight::danger::Danger;
-use crate::postgres::replication::slot::SlotInfo;
-use crate::primitives::advice::RECOVER;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::{show_bytes, show_seconds};
-use crate::report::finding::Finding;
-use crate::report::finding::Remedy;
+use pgoutbox_config::WalVolume;
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::preflight::danger::Danger;
+use pgoutbox_postgres_client::WithRemedy as _;
+use pgoutbox_postgres_client::{HasSqlState as _, ManagedServer, SqlSession, SqlState};
+use pgoutbox_postgres_replication::slot::SlotInfo;
+use pgoutbox_primitives::advice::RECOVER;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::{show_bytes, show_seconds};
+use pgoutbox_report::finding::Finding;
+use pgoutbox_report::finding::Remedy;
 
 /// Returns `max_slot_wal_keep_size` in bytes, or -1 if there is no limit.
 const SLOT_LIMIT_SQL: &str =
@@ -194,8 +195,9 @@ fn inaccessible_volume_warning(path: &Path, error: &io::Error) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_report::finding::Level;
+
     use super::*;
-    use crate::report::finding::Level;
 
     #[track_caller]
     fn assert_severity(limit: f64, bytes: f64, seconds: f64, severity: Level) -> Finding {

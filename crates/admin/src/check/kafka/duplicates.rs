@@ -1,9 +1,12 @@
 //! Notes the settings that keep a relay from finding the events that Kafka already has after a
 //! crash. These are no warnings, because every event is still delivered.
 
-use crate::admin::check::checked_sink::CheckedSink;
-use crate::config::{Config, KafkaConfig, RouteConfig, SourceMode, TargetConfig, TimestampConfig};
-use crate::report::finding::Finding;
+use pgoutbox_config::{
+    Config, KafkaConfig, RouteConfig, SourceMode, TargetConfig, TimestampConfig,
+};
+use pgoutbox_report::finding::Finding;
+
+use crate::check::checked_sink::CheckedSink;
 
 /// Whether the events come from PostgreSQL's WAL. No others are looked up in Kafka.
 pub(super) fn streams_wal(config: &Config) -> bool {
@@ -47,8 +50,9 @@ fn why_unrecognizable(route: &RouteConfig) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_config::SinkConfig;
+
     use super::*;
-    use crate::config::SinkConfig;
 
     /// Returns the notes for a configuration with this source mode, sink switch and routes.
     fn notes_for(mode: &str, prevent_duplicates: bool, routes: &str) -> Vec<String> {

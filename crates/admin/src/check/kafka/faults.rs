@@ -4,10 +4,10 @@
 //! Kafka can reject records by that timestamp, which matters because events are already old when
 //! they arrive after an outage.
 
-use crate::primitives::unit::show_seconds;
-use crate::report::finding::Level;
-use crate::sink::kafka::cluster::{FoundTopic, number};
-use crate::sink::kafka::size_settings::{SizeSettings, raise_limits_argument};
+use pgoutbox_primitives::unit::show_seconds;
+use pgoutbox_report::finding::Level;
+use pgoutbox_sink_kafka::cluster::{FoundTopic, number};
+use pgoutbox_sink_kafka::size_settings::{SizeSettings, raise_limits_argument};
 
 /// How old an event may be when it arrives. This covers an outage that lasts overnight.
 const MAX_EVENT_AGE_MS: i64 = 24 * 3_600_000;

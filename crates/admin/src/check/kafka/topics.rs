@@ -4,10 +4,11 @@
 //! sink, and the fixes are shell commands that the cluster's `error_context` builds with the
 //! brokers' address and the sink's user.
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
+use pgoutbox_sink_kafka::cluster::{Cluster, FoundTopic, TopicCreation};
+
 use super::faults::{self, Fix, TopicFault};
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
-use crate::sink::kafka::cluster::{Cluster, FoundTopic, TopicCreation};
 
 /// How many topics one finding lists by name. Further ones are only counted.
 const MAX_LISTED_TOPICS: usize = 10;

@@ -1,14 +1,15 @@
 //! Warns of routes whose events a RabbitMQ consistent hash exchange spreads over its queues by a
 //! value that can differ between the events of one ordering key.
 
+use pgoutbox_config::{Config, TableConfig, TargetConfig};
+use pgoutbox_report::finding::Finding;
+
 use super::key::OrderingKey;
 use super::route::{TableRoute, show_template};
-use crate::config::{Config, TableConfig, TargetConfig};
-use crate::report::finding::Finding;
 
 /// A route whose events can reach a consistent hash exchange.
 #[derive(Clone, Debug)]
-pub(in crate::admin::check) struct HashedRoute {
+pub(in crate::check) struct HashedRoute {
     /// The route's position in the configuration, starting at 1.
     pub route_number: usize,
     pub exchange: String,
@@ -17,7 +18,7 @@ pub(in crate::admin::check) struct HashedRoute {
 
 /// The part of a message by which a consistent hash exchange selects a queue.
 #[derive(Clone, Debug)]
-pub(in crate::admin::check) enum HashInput {
+pub(in crate::check) enum HashInput {
     RoutingKey,
     /// The header with this name (`hash-header`).
     Header(String),
@@ -98,8 +99,9 @@ fn check_route(
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_report::finding::Level;
+
     use super::*;
-    use crate::report::finding::Level;
 
     /// Returns the severity and the fix of each finding for a route with these inline YAML
     /// `settings`.

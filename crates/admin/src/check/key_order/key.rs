@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use crate::config::{ColumnConfig, TableConfig};
-use crate::outbox::Role;
+use pgoutbox_config::{ColumnConfig, TableConfig};
+use pgoutbox_outbox::Role;
 
 /// What a name in a template or a condition refers to in the rows of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]

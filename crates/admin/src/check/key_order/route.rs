@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::{Config, MatchConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText};
+
 use super::key::{OrderingKey, ResolvedName};
-use crate::config::{Config, MatchConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText};
 
 /// A route as it applies to the rows of one table.
 #[derive(Debug)]

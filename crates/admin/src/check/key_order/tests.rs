@@ -9,8 +9,9 @@
 //! and the topic depends only on the aggregate type. An event takes the first route that matches
 //! it. All exchanges of one RabbitMQ sink count as one destination.
 
+use pgoutbox_outbox::{Column, types};
+
 use super::*;
-use crate::outbox::{Column, types};
 
 const NO_TABLE_SETTINGS: &str = "";
 const NO_WARNINGS: [&str; 0] = [];

@@ -2,11 +2,12 @@
 //! of several ordering keys. The relay sends different keys concurrently, so the group is not in
 //! the order that its FIFO consumer expects.
 
+use pgoutbox_config::{Config, SinkConfig, TableConfig, TargetConfig, TemplatePart, TemplateText};
+use pgoutbox_outbox::Role;
+use pgoutbox_report::finding::Finding;
+
 use super::key::{OrderingKey, ResolvedName, order_by_setting};
 use super::route::{TableRoute, show_template};
-use crate::config::{Config, SinkConfig, TableConfig, TargetConfig, TemplatePart, TemplateText};
-use crate::outbox::Role;
-use crate::report::finding::Finding;
 
 /// Returns the warnings for the routes that send the events of `table` to SQS or SNS.
 pub(super) fn check_table(config: &Config, table: &TableConfig) -> Vec<Finding> {

@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 
+use pgoutbox_relay::status::state::list_routing_keys;
+use pgoutbox_report::finding::{Finding, Level};
+use pgoutbox_sink_rabbitmq::TopologyFixes;
+
 use super::name::Name;
 use super::target::Target;
 use super::topology::{RoutingOutcome, Topology};
-use crate::relay::status::state::list_routing_keys;
-use crate::report::finding::{Finding, Level};
-use crate::sink::rabbitmq::TopologyFixes;
 
 /// The most findings of one kind, and the most queue names, that are listed.
 const MAX_LISTED: usize = 20;

@@ -5,6 +5,11 @@
 use std::collections::BTreeSet;
 
 use hyper::StatusCode;
+use pgoutbox_config::{Credentials, ManagementConfig, TlsFiles};
+use pgoutbox_net::http_client::{HttpError, Peer, encode_url_component};
+use pgoutbox_net::password;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::shell;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -12,11 +17,6 @@ use super::name::Name;
 use super::queue::Queue;
 use super::reachable::Reachable;
 use super::topology::{DelayedTopicBindings, Exchange, Topology};
-use crate::config::{Credentials, ManagementConfig, TlsFiles};
-use crate::net::http_client::{HttpError, Peer, encode_url_component};
-use crate::net::password;
-use crate::primitives::failure::Failure;
-use crate::primitives::shell;
 
 /// The fields to request for each queue. Without this list, the broker would also count the queue's
 /// messages.

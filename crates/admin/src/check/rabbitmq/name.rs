@@ -1,8 +1,8 @@
 //! Describes what a template tells about an exchange's name or a routing key without any event, and
 //! decides which bindings such a key can match.
 
-use crate::config::{TemplatePart, TemplateText};
-use crate::primitives::binding_key;
+use pgoutbox_config::{TemplatePart, TemplateText};
+use pgoutbox_primitives::binding_key;
 
 /// What is known of an exchange's name or of a routing key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

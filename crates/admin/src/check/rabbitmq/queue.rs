@@ -6,10 +6,9 @@
 
 use std::borrow::Cow;
 
+use pgoutbox_primitives::shell;
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::primitives::shell;
 
 /// How often a quorum queue redelivers a message before it drops it, unless configured otherwise.
 /// This default exists from RabbitMQ 4.0 on. Earlier versions have no limit by default.

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_report::finding::Finding;
+use pgoutbox_sink_rabbitmq::TopologyFixes;
+
 use super::bindings::list_names;
 use super::name::Name;
 use super::queue::Queue;
 use super::topology::{DelayedTopicBindings, Exchange, Reach, Topology};
-use crate::report::finding::Finding;
-use crate::sink::rabbitmq::TopologyFixes;
 
 /// The part of a [`Topology`] that a sink's events can reach.
 #[derive(Debug, Default)]

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::{Config, TargetConfig};
+
 use super::name::Name;
 use super::topology::Topology;
-use crate::config::{Config, TargetConfig};
 
 /// Where a route publishes its events, or its dead letters.
 #[derive(Clone, Debug)]

@@ -8,13 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgoutbox_config::CreateExchanges;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::name::Name;
 use super::queue::Queue;
-use crate::admin::check::key_order::HashInput;
-use crate::config::CreateExchanges;
+use crate::check::key_order::HashInput;
 
 const CONSISTENT_HASH: &str = "x-consistent-hash";
 const DELAYED: &str = "x-delayed-message";

@@ -8,20 +8,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres::preflight::{Context, row_order};
+use pgoutbox_postgres::setup::parked_readers::Sharing;
+use pgoutbox_postgres::setup::subscribers::{self, SubscriberRisk};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::Deployment;
+use pgoutbox_postgres_store::relay_row::missing;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_postgres_store::{RelayView, deployment};
+use pgoutbox_postgres_table::{OtherStatus, Table};
+use pgoutbox_primitives::failure::Failure;
+
 use super::Init;
 use super::existing::describe_row_counts;
-use crate::config::SourceMode;
-use crate::postgres::preflight::{Context, row_order};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::slot;
-use crate::postgres::setup::parked_readers::Sharing;
-use crate::postgres::setup::subscribers::{self, SubscriberRisk};
-use crate::postgres::state::Deployment;
-use crate::postgres::store::relay_row::missing;
-use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{RelayView, deployment};
-use crate::postgres::table::{OtherStatus, Table};
-use crate::primitives::failure::Failure;
 
 /// Existing rows that may be undelivered, and about which the operator has not decided.
 struct UndecidedRows {

@@ -10,18 +10,19 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Init;
-use crate::config::SourceMode;
-use crate::postgres::client::functions;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::setup::live;
-use crate::postgres::state::{Pin, Repair, Selection, State, TableEntry};
-use crate::postgres::store::{SkipNotice, SkippedRows};
-use crate::postgres::table::{
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_client::functions;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_state::{Pin, Repair, Selection, State, TableEntry};
+use pgoutbox_postgres_store::{SkipNotice, SkippedRows};
+use pgoutbox_postgres_table::{
     Baseline, Catalog, Leftovers, OtherStatus, Progress, StatusColumn, Table,
 };
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+
+use super::Init;
 
 /// A backfill of at least this many rows gets an index on the table's order column.
 const MIN_ROWS_FOR_INDEX: u64 = 50_000;

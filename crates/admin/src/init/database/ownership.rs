@@ -4,10 +4,11 @@
 //! A *printing trial* writes events to standard output instead of a broker. It advances the stored
 //! position without delivering anything.
 
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_store::deployment::{self, TrialPosition};
+use pgoutbox_primitives::failure::Failure;
+
 use super::Init;
-use crate::postgres::preflight::Context;
-use crate::postgres::store::deployment::{self, TrialPosition};
-use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Fails if this process is a printing trial and the state belongs to another relay.

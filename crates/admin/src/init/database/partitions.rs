@@ -1,13 +1,14 @@
 //! Implements the step of `init` for outbox tables with daily partitions. It creates the upcoming
 //! partitions, and the SQL functions through which the relay later creates and drops partitions.
 
+use pgoutbox_postgres::setup::live::{self, Partitioning};
+use pgoutbox_postgres::setup::statements::partition_grants;
+use pgoutbox_postgres_jobs::retention::MissingPartitions;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_primitives::failure::Failure;
+
 use super::Init;
-use crate::postgres::jobs::retention::MissingPartitions;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::setup::live::{self, Partitioning};
-use crate::postgres::setup::statements::partition_grants;
-use crate::primitives::failure::Failure;
 
 /// The length of the date that a partition's name appends to its table's name, as in `_20260131`.
 const DATE_SUFFIX_BYTES: usize = 9;

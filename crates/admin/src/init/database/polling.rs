@@ -2,17 +2,18 @@
 //! columns, wakeup triggers and the stored state. A relay in WAL mode uses the steps for indexes
 //! and status columns too.
 
+use pgoutbox_postgres::preflight::polling::check_two_phase_commit;
+use pgoutbox_postgres::setup::index::IndexBuilder;
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_source::poll::WakeupTrigger;
+use pgoutbox_postgres_store::{StoredState, shards};
+use pgoutbox_postgres_table::{Index, StatusColumn, Table, mark_grant_sql};
+use pgoutbox_primitives::failure::Failure;
+
 use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
-use crate::postgres::preflight::polling::check_two_phase_commit;
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::setup::index::IndexBuilder;
-use crate::postgres::setup::live;
-use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::{StoredState, shards};
-use crate::postgres::table::{Index, StatusColumn, Table, mark_grant_sql};
-use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Prepares each table for polling, and creates or updates the relay's stored state.

@@ -10,21 +10,21 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{BacklogHandling, PreviousSlot};
+use pgoutbox_postgres::preflight::{Context, slot_incompatibility};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_postgres_replication::slot::{self, PLUGIN, SlotInfo};
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_store::relay_row::created_slot;
+use pgoutbox_primitives::advice::{DROP, INIT};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
 use tokio::time::{Instant, sleep};
 
 use super::{APPLICATION_NAME, Init};
-use crate::admin::connection;
-use crate::config::{BacklogHandling, PreviousSlot};
-use crate::postgres::client::SqlSession;
-use crate::postgres::preflight::{Context, slot_incompatibility};
-use crate::postgres::replication::publication;
-use crate::postgres::replication::quote::literal;
-use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
-use crate::postgres::store::StoredState;
-use crate::postgres::store::relay_row::created_slot;
-use crate::primitives::advice::{DROP, INIT};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
+use crate::connection;
 
 /// How long one `init` waits for the previous slot to reach the relay's slot.
 const MAX_WAIT: Duration = Duration::from_secs(30);

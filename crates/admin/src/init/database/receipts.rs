@@ -1,16 +1,17 @@
 //! Implements the steps of `init` for receipts: it creates their tables, and sets the receipt
 //! horizon of a new relay.
 
+use pgoutbox_config::Origin;
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::receipts::current_receipt_horizon;
+use pgoutbox_postgres_store::receipts::schema::{self, ReceiptAccess};
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::failure::Failure;
+
 use super::Init;
 use super::state::is_permission_denied;
-use crate::config::Origin;
-use crate::postgres::setup::live;
-use crate::postgres::state::State;
-use crate::postgres::store::receipts::current_receipt_horizon;
-use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
-use crate::postgres::table::Catalog;
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Sets up the receipt tables. Missing privileges are only reported, so that a deployment that

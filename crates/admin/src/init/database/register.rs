@@ -5,25 +5,26 @@
 
 use std::sync::Arc;
 
-use super::existing::ExistingRows;
-use super::{APPLICATION_NAME, Init};
-use crate::admin::connection;
-use crate::admin::due_slot::DueSlot;
-use crate::config::{Origin, SourceMode};
-use crate::postgres::client::{self, HasSqlState as _, SqlSession, SqlState, functions};
-use crate::postgres::preflight::{self, Context, Decision};
-use crate::postgres::replication::slot::{self, CreatedSlot};
-use crate::postgres::state::{Deployment, Membership, Repair, Source, State};
-use crate::postgres::store;
-use crate::postgres::store::receipts::current_receipt_horizon;
-use crate::postgres::store::relay_row::{created_slot, relays};
-use crate::postgres::store::{
+use pgoutbox_config::{Origin, SourceMode};
+use pgoutbox_postgres::preflight::{self, Context, Decision};
+use pgoutbox_postgres_client::{self as client, HasSqlState as _, SqlSession, SqlState, functions};
+use pgoutbox_postgres_replication::slot::{self, CreatedSlot};
+use pgoutbox_postgres_state::{Deployment, Membership, Repair, Source, State};
+use pgoutbox_postgres_store as store;
+use pgoutbox_postgres_store::receipts::current_receipt_horizon;
+use pgoutbox_postgres_store::relay_row::{created_slot, relays};
+use pgoutbox_postgres_store::{
     RelayView, SkipNotice, StateTransaction, StoredState, UnprocessedRows, format,
 };
-use crate::postgres::table::{Catalog, Progress};
-use crate::primitives::advice::{INIT, RECOVER};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
+use pgoutbox_postgres_table::{Catalog, Progress};
+use pgoutbox_primitives::advice::{INIT, RECOVER};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+
+use super::existing::ExistingRows;
+use super::{APPLICATION_NAME, Init};
+use crate::connection;
+use crate::due_slot::DueSlot;
 
 /// Where a new relay starts.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,11 +1,12 @@
 //! Lets `run --init` restart a relay whose role may not set up one of its tables, such as a new
 //! tenant's. The relay then starts, as it does with a plain `run`.
 
+use pgoutbox_postgres::preflight::{Context, PreflightPurpose, preflight};
+use pgoutbox_postgres_client::{HasSqlState as _, SqlState};
+use pgoutbox_postgres_store::{RelayView, format};
+use pgoutbox_primitives::failure::Failure;
+
 use super::Init;
-use crate::postgres::client::{HasSqlState as _, SqlState};
-use crate::postgres::preflight::{Context, PreflightPurpose, preflight};
-use crate::postgres::store::{RelayView, format};
-use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Whether this is `run --init` of an existing relay, with no table that is new to its

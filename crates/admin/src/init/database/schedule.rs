@@ -6,11 +6,12 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_jobs::schedule::{ScheduleTable, existing_tables, orphaned_tables};
+use pgoutbox_primitives::failure::Failure;
+
 use super::Init;
-use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables, orphaned_tables};
-use crate::postgres::preflight::Context;
-use crate::postgres::setup::live;
-use crate::primitives::failure::Failure;
 
 const OWNER_CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -5,19 +5,20 @@
 
 use std::cell::Cell;
 
+use pgoutbox_config::{Config, PostgresConfig, SourceMode};
+use pgoutbox_postgres::preflight::Context;
+use pgoutbox_postgres_client::{SqlSession, connect, functions};
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_state::State;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_postgres_store::{self as store, RelayView, StateTransaction, shards};
+use pgoutbox_postgres_table::{Catalog, CatalogCache};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+
 use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
-use crate::admin::init::{InitObserver, InitPlan};
-use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{SqlSession, connect, functions};
-use crate::postgres::preflight::Context;
-use crate::postgres::replication::slot;
-use crate::postgres::state::State;
-use crate::postgres::store::shards::members::Members;
-use crate::postgres::store::{self, RelayView, StateTransaction, shards};
-use crate::postgres::table::{Catalog, CatalogCache};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
+use crate::init::{InitObserver, InitPlan};
 
 impl Init<'_> {
     /// Creates the state and the slot of each shard that has no state yet, and checks the other
@@ -175,7 +176,7 @@ impl Init<'_> {
 }
 
 /// What `reshard` sets up for the new shards.
-pub(in crate::admin) enum PendingStep {
+pub(crate) enum PendingStep {
     /// Creates the stored states of the pending shards.
     States,
     /// Creates or repairs the publications and slots.
@@ -183,7 +184,7 @@ pub(in crate::admin) enum PendingStep {
 }
 
 /// Runs one step for all new shards of a `reshard`, in the administrator's SQL session.
-pub(in crate::admin) async fn prepare_pending_shards(
+pub(crate) async fn prepare_pending_shards(
     InitPlan { config, options, settings, admin }: &InitPlan<'_>,
     step: PendingStep,
     session: &SqlSession,

@@ -1,11 +1,12 @@
 //! Implements the step of `init` that creates or migrates the tables in the schema `pgoutbox`,
 //! which hold the relay's state.
 
+use pgoutbox_postgres::setup::live;
+use pgoutbox_postgres_client::{HasSqlState as _, SqlState};
+use pgoutbox_postgres_store::{self as store, TableState, format};
+use pgoutbox_primitives::failure::Failure;
+
 use super::Init;
-use crate::postgres::client::{HasSqlState as _, SqlState};
-use crate::postgres::setup::live;
-use crate::postgres::store::{self, TableState, format};
-use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     /// Brings the state tables to the current format, records that format's version, and sets up

@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::SourceMode;
+use pgoutbox_postgres::preflight::{Context, due_time, hypertable, partition_key};
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_store::deployment;
+use pgoutbox_postgres_store::shards::members::Members;
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::finding::Finding;
+
 use super::Init;
-use crate::config::SourceMode;
-use crate::postgres::preflight::{Context, due_time, hypertable, partition_key};
-use crate::postgres::replication::slot;
-use crate::postgres::store::deployment;
-use crate::postgres::store::shards::members::Members;
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
 
 impl Init<'_> {
     /// Fails if a table that is new to the relay has an ignored due time, or is a hypertable whose

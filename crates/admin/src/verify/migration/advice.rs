@@ -2,8 +2,9 @@
 //! --migration` can suggest route settings that produce the same record. A suggestion is YAML,
 //! usually a template such as `'${column}'`.
 
-use crate::admin::verify::encoding::{json_members, strip_json_encoding, with_json_spacing};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Value, time_micros, types};
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Value, time_micros, types};
+
+use crate::verify::encoding::{json_members, strip_json_encoding, with_json_spacing};
 
 /// The minimum length of a column value that is looked for in a topic name. A shorter value could
 /// occur there by chance.

@@ -4,7 +4,7 @@
 //! The first candidate that makes the records match is suggested as the fix, so each list has the
 //! smallest changes first.
 
-use crate::config::{Converter, Decimals, MessageConfig, TimePrecision};
+use pgoutbox_config::{Converter, Decimals, MessageConfig, TimePrecision};
 
 /// A new value for one setting of a route.
 #[derive(Clone, Copy, Debug)]

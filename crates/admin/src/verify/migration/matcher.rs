@@ -9,19 +9,22 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_outbox::{OutboxEvent, Shape, Transaction};
+use pgoutbox_postgres_table::Table;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::{
+    Located, ORIGINAL_TARGET_HEADER, RESENT_HEADER, Routed, RoutedEvent, Router,
+};
+use pgoutbox_sink_kafka::log::WholeRecord;
+
 use super::pair::RecordPair;
 use super::report::{Difference, Outcome};
 use super::routers::Routers;
 use super::tables::{OutboxTables, can_hold_id};
 use super::topics::{Cluster, can_produce_topic};
 use super::{advice, stand_in};
-use crate::admin::verify::encoding::strip_json_encoding;
-use crate::config::{Config, PostgresConfig};
-use crate::outbox::{OutboxEvent, Shape, Transaction};
-use crate::postgres::table::Table;
-use crate::primitives::failure::Failure;
-use crate::routing::{Located, ORIGINAL_TARGET_HEADER, RESENT_HEADER, Routed, RoutedEvent, Router};
-use crate::sink::kafka::log::WholeRecord;
+use crate::verify::encoding::strip_json_encoding;
 
 /// An ID of at least this length, such as a UUID, is assumed not to occur in unrelated tables or
 /// topics.

@@ -4,18 +4,19 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_config::{RouteConfig, TargetConfig};
+use pgoutbox_outbox::Transaction;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_schema::RecordPart;
+use pgoutbox_sink_kafka::ORIGINAL_TIMESTAMP_HEADER;
+use pgoutbox_sink_kafka::log::{TopicLogs, WholeRecord};
+
 use super::changes::{SettingChange, header_fixes, key_fixes, value_fixes};
 use super::report::{DEBEZIUM_CONTEXT_PREFIX, Difference, Outcome};
 use super::routers::Routers;
 use super::{advice, stand_in};
-use crate::admin::verify::encoding::{WireFormat, json_members};
-use crate::config::{RouteConfig, TargetConfig};
-use crate::outbox::Transaction;
-use crate::primitives::lsn::Lsn;
-use crate::routing::RoutedEvent;
-use crate::schema::RecordPart;
-use crate::sink::kafka::ORIGINAL_TIMESTAMP_HEADER;
-use crate::sink::kafka::log::{TopicLogs, WholeRecord};
+use crate::verify::encoding::{WireFormat, json_members};
 
 /// The length of the version and the trace ID at the start of a W3C `traceparent` header. The span
 /// ID follows them.

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use pgoutbox_sink_kafka::log::WholeRecord;
 use serde::Serialize;
 
-use crate::admin::verify::report::MAX_EXAMPLES;
-use crate::sink::kafka::log::WholeRecord;
+use crate::verify::report::MAX_EXAMPLES;
 
 /// The prefix of the headers with which Debezium identifies the Kafka Connect connector and task
 /// that wrote a record.

@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 
+use pgoutbox_config::{Config, PostgresConfig, TargetConfig, TemplatePart};
+use pgoutbox_outbox::{OutboxEvent, Transaction};
+use pgoutbox_routing::{Routed, RoutedEvent, Router};
+
 use super::changes::{SettingChange, is_valid};
-use crate::config::{Config, PostgresConfig, TargetConfig, TemplatePart};
-use crate::outbox::{OutboxEvent, Transaction};
-use crate::routing::{Routed, RoutedEvent, Router};
 
 /// The cache is cleared when it has more entries than this.
 const MAX_CACHED_ROUTERS: usize = 256;

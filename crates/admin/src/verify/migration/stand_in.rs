@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
-use crate::admin::verify::encoding::{
+use pgoutbox_config::{RouteConfig, TemplatePart, TemplateText};
+use pgoutbox_outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Tuple, Value, types};
+
+use crate::verify::encoding::{
     WireFormat, is_json, json_members, strip_json_encoding, with_json_spacing,
 };
-use crate::config::{RouteConfig, TemplatePart, TemplateText};
-use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Tuple, Value, types};
 
 /// The date in every date or timestamp column of a stand-in row. If our key or header starts with
 /// this date, the route must be sending such a column as text.

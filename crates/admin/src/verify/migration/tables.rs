@@ -5,18 +5,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_config::{Config, PostgresConfig};
+use pgoutbox_outbox::{OutboxEvent, types};
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_replication::quote::text_array;
+use pgoutbox_postgres_table::page::{PageLimits, PageQuery, RowPage, select_rows_sql};
+use pgoutbox_postgres_table::{Catalog, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::Router;
 use postgres_protocol::escape::escape_identifier;
 
-use crate::admin::verify::rows::{id_column, is_valid_for_type};
-use crate::admin::verify::selection::tables_for_topic;
-use crate::config::{Config, PostgresConfig};
-use crate::outbox::{OutboxEvent, types};
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::text_array;
-use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select_rows_sql};
-use crate::postgres::table::{Catalog, Table};
-use crate::primitives::failure::Failure;
-use crate::routing::Router;
+use crate::verify::rows::{id_column, is_valid_for_type};
+use crate::verify::selection::tables_for_topic;
 
 const PAGE_BYTES: usize = 4 << 20;
 

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::admin::verify::sinks::{connect_topic_readers, kafka_sinks, literal_topic};
-use crate::config::{
+use pgoutbox_config::{
     Config, PostgresConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
 };
-use crate::primitives::failure::Failure;
-use crate::sink::kafka::log::TopicLogs;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink_kafka::log::TopicLogs;
+
+use crate::verify::sinks::{connect_topic_readers, kafka_sinks, literal_topic};
 
 /// The Kafka sinks that have the same brokers.
 pub(super) struct Cluster<'a> {

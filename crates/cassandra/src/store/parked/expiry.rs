@@ -7,13 +7,14 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use pgoutbox_outbox::{OutboxEvent, Place, Value};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::parked::ParkedState;
+
 use super::index::ParkedIndex;
-use crate::cassandra::client::{Consistency, Param, Query, identifier};
-use crate::cassandra::outbox::{Outbox, RowId};
-use crate::cassandra::store::registry::Registry;
-use crate::outbox::{OutboxEvent, Place, Value};
-use crate::primitives::failure::Failure;
-use crate::relay::parked::ParkedState;
+use crate::client::{Consistency, Param, Query, identifier};
+use crate::outbox::{Outbox, RowId};
+use crate::store::registry::Registry;
 
 /// Limits the lookups of one search, during which the store runs no other job.
 const MAX_LOOKUPS: usize = 200;

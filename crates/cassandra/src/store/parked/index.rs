@@ -6,14 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use pgoutbox_config::TableConfig;
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::parked::{ParkedEvent, ParkedFilter, ParkedQueueSummary, ParkedState};
+use pgoutbox_relay::store::StoreContent;
+
 use super::record::{self, ParkedRecord};
-use crate::cassandra::client::{Consistency, Query};
-use crate::cassandra::store::table::StatePartition;
-use crate::config::TableConfig;
-use crate::outbox::{Place, Position};
-use crate::primitives::failure::Failure;
-use crate::relay::parked::{ParkedEvent, ParkedFilter, ParkedQueueSummary, ParkedState};
-use crate::relay::store::StoreContent;
+use crate::client::{Consistency, Query};
+use crate::store::table::StatePartition;
 
 /// The value of the state table's `kind` column for parked events.
 pub(super) const KIND: &str = "parked";
@@ -28,6 +30,7 @@ pub struct ParkedIndex {
 }
 
 impl ParkedIndex {
+    #[boxed]
     pub async fn read(partition: &StatePartition, table: &TableConfig) -> Result<Self, Failure> {
         let mut records = BTreeMap::new();
         for (name, record) in partition.list::<ParkedRecord>(KIND).await? {
@@ -59,6 +62,7 @@ impl ParkedIndex {
     }
 
     /// Reads the complete events at these places. Fails if one is missing or cannot be decoded.
+    #[boxed]
     pub async fn load(&self, places: &[Place]) -> Result<Vec<ParkedEvent>, Failure> {
         let Self { partition, table, records } = self;
         // The column `body` holds the encoded column values of an event.

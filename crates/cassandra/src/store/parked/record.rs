@@ -9,18 +9,18 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
-
-use crate::cassandra::offset::Offset;
-use crate::cassandra::outbox::{self, RowId};
-use crate::config::TableConfig;
-use crate::outbox::{Column, OutboxEvent, Place, Role, Shape, Transaction, Tuple};
-use crate::primitives::failure::{CLASS_NAMES, Failure, FailureClass};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::{
+use pgoutbox_config::TableConfig;
+use pgoutbox_outbox::{Column, OutboxEvent, Place, Role, Shape, Transaction, Tuple};
+use pgoutbox_primitives::failure::{CLASS_NAMES, Failure, FailureClass};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::{
     Assignment, ParkedEvent, ParkedFilter, ParkedState, PendingDeadLetter, Refusal,
 };
+use serde::{Deserialize, Serialize};
+
+use crate::offset::Offset;
+use crate::outbox::{self, RowId};
 
 /// The columns that locate an event's outbox row. They are all that an erased event keeps.
 const LOCATING_COLUMNS: [&str; 4] = ["offset", "topic", "partition_id", "bucket"];

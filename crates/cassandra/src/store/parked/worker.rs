@@ -12,28 +12,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pgoutbox_config::{Config, TableConfig};
+use pgoutbox_outbox::{Place, Position};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, info};
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::control::ParkedRequest;
+use pgoutbox_relay::parked::{
+    Assignment, ParkedEvent, ParkedFilter, ParkedPage, ParkedState, Refusal, Rerouter,
+    SelectedEvent,
+};
+use pgoutbox_relay::store::{ParkOutcome, Store, StoreAnswer, StoreContent, StoreJob};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
-use tracing::{debug, info};
 
 use super::expiry::SkipExpiry;
 use super::index::{KIND, ParkedIndex};
 use super::record::{self, ParkedRecord, Skip};
-use crate::cassandra::client::split_into_batches;
-use crate::cassandra::outbox::RowId;
-use crate::cassandra::store::lease::{Lease, is_retriable};
-use crate::config::{Config, TableConfig};
-use crate::outbox::{Place, Position};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::ParkedRequest;
-use crate::relay::parked::{
-    Assignment, ParkedEvent, ParkedFilter, ParkedPage, ParkedState, Refusal, Rerouter,
-    SelectedEvent,
-};
-use crate::relay::store::{ParkOutcome, Store, StoreAnswer, StoreContent, StoreJob};
+use crate::client::split_into_batches;
+use crate::outbox::RowId;
+use crate::store::lease::{Lease, is_retriable};
 
 const WRITE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
@@ -89,6 +90,7 @@ impl AbandonedRows {
 impl ParkedStore {
     /// Reads the index, and removes the records of halted events. Those events were never settled,
     /// so the source reads them again.
+    #[boxed]
     pub async fn open(lease: &Arc<Mutex<Lease>>, table: &TableConfig) -> Result<Self, Failure> {
         let state_partition = lease.lock().await.partition.clone();
         let index = ParkedIndex::read(&state_partition, table).await?;

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::{fs, io};
 
+use pgoutbox_config::{HttpTls, TlsFiles};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::{HttpTls, TlsFiles};
-use crate::net::http_client::{HttpError, RelayPeer};
-use crate::net::tls::server_config;
+use crate::http_client::{HttpError, RelayPeer};
+use crate::tls::server_config;
 
 #[tokio::test]
 async fn a_connection_is_reused_until_a_certificate_file_changes() {

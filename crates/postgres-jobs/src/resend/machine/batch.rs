@@ -11,24 +11,24 @@ mod listing;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use pgoutbox_outbox::Transaction;
+use pgoutbox_postgres_store::extra_row::incomplete::IncompleteCause;
+use pgoutbox_postgres_store::resend_job::{RejectedRow, ResendJob};
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_relay::resend::{
+    Attempts, FailedAttempt, MAX_ISOLATED_FAILING_KEYS, NotedEvent, ResendOutcome, ResendPage,
+    ResendRejection, ResendResult, ResendTicket, ResentEvent,
+};
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::interface::{ReadRow, ResendRow};
 use super::key::{KeyReplay, ReplayEnd, RowRetry, RowState};
 use super::list::IncompleteList;
 use super::pacing::{Pacing, PageBudget};
 use super::range::JobRange;
-use crate::outbox::Transaction;
-use crate::postgres::store::extra_row::incomplete::IncompleteCause;
-use crate::postgres::store::resend_job::{RejectedRow, ResendJob};
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::parked::ParkedState;
-use crate::relay::resend::{
-    Attempts, FailedAttempt, MAX_ISOLATED_FAILING_KEYS, NotedEvent, ResendOutcome, ResendPage,
-    ResendRejection, ResendResult, ResendTicket, ResentEvent,
-};
 
 /// The backoff after a failed delivery or query.
 pub(super) const RETRY_BACKOFF: BackoffPolicy =

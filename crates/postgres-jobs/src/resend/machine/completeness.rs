@@ -4,8 +4,9 @@
 //! A resend *rewinds* a key at a destination when an old event arrives there. The key is
 //! *incomplete* at that destination if its newest events then fail to follow.
 
+use pgoutbox_postgres_store::extra_row::incomplete::{IncompleteCause, MissingEvents};
+
 use super::interface::ResendRow;
-use crate::postgres::store::extra_row::incomplete::{IncompleteCause, MissingEvents};
 
 /// How many destinations are tracked for one key. Any further ones count as a single unknown
 /// destination.

@@ -6,7 +6,7 @@
 //! converts between that form and [`JobCursor`], so that the rest of the machine need not know
 //! them.
 
-use crate::report::resend::ResendCursor;
+use pgoutbox_report::resend::ResendCursor;
 
 const BEFORE_FIRST_KEY: i64 = i64::MIN;
 const AFTER_LAST_KEY: i64 = i64::MAX;

@@ -1,13 +1,12 @@
 //! Defines the steps that the resend state machine asks its worker to perform, and the results that
 //! the worker returns.
 
+use pgoutbox_outbox::OutboxEvent;
+use pgoutbox_postgres_store::extra_row::incomplete::{IncompleteEdit, IncompleteKey};
+use pgoutbox_postgres_store::resend_job::{ResendJob, TableLayout};
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_report::resend::ResendCursor;
 use tokio::time::Instant;
-
-use crate::outbox::OutboxEvent;
-use crate::postgres::store::extra_row::incomplete::{IncompleteEdit, IncompleteKey};
-use crate::postgres::store::resend_job::{ResendJob, TableLayout};
-use crate::relay::parked::ParkedState;
-use crate::report::resend::ResendCursor;
 
 /// What the worker must do next. Each step names the machine's method that takes its result. That
 /// method, or `on_error`, must be the next call.

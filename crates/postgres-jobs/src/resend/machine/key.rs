@@ -20,19 +20,19 @@ mod tests;
 
 use std::collections::{HashSet, VecDeque};
 
+use pgoutbox_postgres_store::extra_row::incomplete::{
+    IncompleteCause, IncompleteEntry, MissingEvents,
+};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::resend::{
+    Attempts, FailedAttempt, NotedEvent, ResendOutcome, ResendRejection, ResendResult, log_not_sent,
+};
+use pgoutbox_report::resend::ResendProgress;
 use tokio::time::Instant;
 
 use super::completeness::Completeness;
 use super::interface::{ResendKey, ResendRow};
 use super::pacing::PageBudget;
-use crate::postgres::store::extra_row::incomplete::{
-    IncompleteCause, IncompleteEntry, MissingEvents,
-};
-use crate::primitives::failure::Failure;
-use crate::relay::resend::{
-    Attempts, FailedAttempt, NotedEvent, ResendOutcome, ResendRejection, ResendResult, log_not_sent,
-};
-use crate::report::resend::ResendProgress;
 
 /// The rows of one key, and how far they have been resent.
 #[derive(Debug)]

@@ -4,11 +4,10 @@
 //! Edits are stored in the same transaction as the job's cursor.
 
 use bytes::Bytes;
-use tracing::{info, warn};
-
-use crate::postgres::store::extra_row::incomplete::{IncompleteEdit, IncompleteEntry};
-use crate::primitives::sabotage::{self, Fault};
-use crate::routing::ordering_hash;
+use pgoutbox_postgres_store::extra_row::incomplete::{IncompleteEdit, IncompleteEntry};
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::ordering_hash;
 
 #[derive(Debug, Default)]
 pub(super) struct IncompleteList {

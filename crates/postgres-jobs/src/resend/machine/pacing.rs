@@ -9,10 +9,10 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_table::PageSizer;
 use tokio::time::Instant;
 
 use super::interface::ResendLimits;
-use crate::postgres::table::PageSizer;
 
 /// The size limit of a page. At most two pages are in flight.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;

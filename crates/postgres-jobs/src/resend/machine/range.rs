@@ -22,19 +22,19 @@ mod tests;
 
 use std::collections::VecDeque;
 
-use tracing::warn;
+use pgoutbox_postgres_store::extra_row::incomplete::{IncompleteCause, MissingEvents};
+use pgoutbox_postgres_store::resend_job::{RejectedRow, ResendJob, ResendLayout};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::resend::{FailedAttempt, message_with_fix};
+use pgoutbox_report::resend::ResendCursor;
 
 use super::cursor::{JobCursor, decode_last_key};
 use super::interface::{ResendRow, SelectedTable};
 use super::key::KeyReplay;
 use super::list::IncompleteList;
-use crate::postgres::store::extra_row::incomplete::{IncompleteCause, MissingEvents};
-use crate::postgres::store::resend_job::{RejectedRow, ResendJob, ResendLayout};
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::resend::{FailedAttempt, message_with_fix};
-use crate::report::resend::ResendCursor;
 
 /// A job with its cursor and open range. Every change to what is stored about the job goes through
 /// this type.

@@ -19,8 +19,14 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use pgoutbox_postgres_store::resend_job::JobState;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_relay::resend::{ResendPage, ResendTicket, ResendUpdate, WatchedKeys};
+use pgoutbox_report::resend::ResendProgress;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::batch::{KeyBatch, MAX_ATTEMPTS_WHEN_CANCELED, RETRY_BACKOFF};
 use super::interface::{ReadRow, ResendKey, ResendLimits, ResendStep, SelectedTable};
@@ -28,12 +34,6 @@ use super::list::IncompleteList;
 use super::pacing::Pacing;
 use super::range::JobRange;
 use super::row_list::RowList;
-use crate::postgres::store::resend_job::JobState;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::resend::{ResendPage, ResendTicket, ResendUpdate, WatchedKeys};
-use crate::report::resend::ResendProgress;
 
 /// How often the progress is stored. Each write also finds out whether the job was canceled.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,16 +8,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use pgoutbox_outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_store::parked::{RowStates, has_set_aside_id_sql};
+use pgoutbox_postgres_table::{key_part_sql, output_text};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_relay::parked::ParkedState;
+use pgoutbox_routing::{KeyColumns, KeyPart};
 use tokio_postgres::SimpleQueryRow;
 
 use super::{ResendTable, SEARCH_LIMITS};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
-use crate::postgres::client::SqlSession;
-use crate::postgres::store::parked::{RowStates, has_set_aside_id_sql};
-use crate::postgres::table::{key_part_sql, output_text};
-use crate::primitives::failure::Failure;
-use crate::relay::parked::ParkedState;
-use crate::routing::{KeyColumns, KeyPart};
 
 /// Each row of the query has three counts, followed by the values of its group.
 const FIRST_VALUE_COLUMN: usize = 3;

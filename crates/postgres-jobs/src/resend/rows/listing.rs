@@ -7,17 +7,17 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use pgoutbox_outbox::Transaction;
+use pgoutbox_postgres_client::{QuerySetting, SqlSession};
+use pgoutbox_postgres_table::{key_part_sql, output_text};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::terminal::truncate_with_ellipsis;
+use pgoutbox_report::resend::ResendCursor;
+use pgoutbox_routing::{Router, ordering_hash};
 use tokio_postgres::SimpleQueryRow;
 
 use super::super::machine::{ListLimits, ResendKey, RowList};
 use super::{ResendTable, SEARCH_LIMITS};
-use crate::outbox::Transaction;
-use crate::postgres::client::{QuerySetting, SqlSession};
-use crate::postgres::table::{key_part_sql, output_text};
-use crate::primitives::failure::Failure;
-use crate::primitives::terminal::truncate_with_ellipsis;
-use crate::report::resend::ResendCursor;
-use crate::routing::{Router, ordering_hash};
 
 /// A longer part of an ordering key is truncated in the list of incomplete keys.
 const MAX_KEY_PART_LENGTH: usize = 500;

@@ -4,8 +4,9 @@
 //! Version 19 has the same format as 18. Each line is one message in hex. Each stream is one
 //! transaction with an origin, a custom type and every kind of change.
 
+use pgoutbox_primitives::lsn::Lsn;
+
 use super::*;
-use crate::primitives::lsn::Lsn;
 
 const POSTGRESQL_15: &str = include_str!("../recorded/postgresql-15.hex");
 const POSTGRESQL_18: &str = include_str!("../recorded/postgresql-18.hex");

@@ -11,9 +11,9 @@ mod tests;
 use serde::Deserialize;
 
 use super::table::TableCoverage;
-use crate::postgres::replication::publication::family::{Family, RelationKind};
-use crate::postgres::replication::publication::{TREE_SQL, family_sql};
-use crate::postgres::replication::quote::TableName;
+use crate::publication::family::{Family, RelationKind};
+use crate::publication::{TREE_SQL, family_sql};
+use crate::quote::TableName;
 
 const FACTS_SQL: &str = include_str!("facts.sql");
 

@@ -3,8 +3,8 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::alter_publication_fix;
-use crate::postgres::replication::publication::family::{Persistence, RelationKind};
-use crate::postgres::replication::quote::TableName;
+use crate::publication::family::{Persistence, RelationKind};
+use crate::quote::TableName;
 
 /// What a publication publishes of one table.
 pub(super) struct TableCoverage {

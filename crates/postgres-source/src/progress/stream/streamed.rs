@@ -12,13 +12,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pgoutbox_postgres_replication::pgoutput::Streamed;
+use pgoutbox_primitives::log::info;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::time::Instant;
-use tracing::info;
 
 use super::super::{Protocol, Urgency};
 use super::{StreamState, VISIBILITY_TIMEOUT};
-use crate::postgres::replication::pgoutput::Streamed;
-use crate::primitives::sabotage::{self, Fault};
 
 /// How long to wait until a check's snapshot sees a commit. A synchronous standby can delay that by
 /// seconds after a bulk job.

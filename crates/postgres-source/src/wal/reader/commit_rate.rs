@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::postgres::replication::PacingMode;
+use pgoutbox_postgres_replication::PacingMode;
 
 /// Estimates the rate of commits from their timestamps. The intervals between the reader's reads
 /// would be misleading, because keepalives also end a read, and the reader's own pauses delay one.

@@ -13,23 +13,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pgoutbox_config::{OnOperation, Operation, TableConfig};
+use pgoutbox_outbox::{Column, LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
+use pgoutbox_postgres_replication::pgoutput::{Message, Relation};
+use pgoutbox_postgres_replication::publication::{self, StreamedTable, UnconfiguredTable};
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::Catalog;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::source::{Change, ReadFrom};
 use tokio::time::{Instant, timeout};
-use tracing::warn;
 
 use super::super::relation::{TableKind, table_name};
 use super::{OpenTransaction, Reader, TICK};
-use crate::config::{OnOperation, Operation, TableConfig};
-use crate::outbox::{Column, LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
-use crate::postgres::replication::pgoutput::{Message, Relation};
-use crate::postgres::replication::publication::{self, StreamedTable, UnconfiguredTable};
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::source::progress::{Protocol, Urgency};
-use crate::postgres::store::StoredState;
-use crate::postgres::table::Catalog;
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::lsn::Lsn;
-use crate::relay::source::{Change, ReadFrom};
+use crate::progress::{Protocol, Urgency};
 
 /// How long a catalog lookup may block the reader.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

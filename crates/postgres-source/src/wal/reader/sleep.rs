@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_primitives::failure::Failure;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -18,9 +20,7 @@ use super::super::standbys::StandbySample;
 use super::super::{MAX_READER_PAUSE, ReaderStop};
 use super::visibility::OVERDUE_SNAPSHOT_AGE;
 use super::{Channels, Reader};
-use crate::outbox::Position;
-use crate::postgres::source::progress::Permit;
-use crate::primitives::failure::Failure;
+use crate::progress::Permit;
 
 /// The state of the reader's sleeps.
 #[derive(Debug)]

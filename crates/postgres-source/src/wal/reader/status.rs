@@ -15,18 +15,18 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pgoutbox_postgres_replication::slot;
+use pgoutbox_postgres_replication::walsender::WalsenderActivity;
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::time::Instant;
 
 use super::super::MAX_READER_PAUSE;
 use super::super::feedback::DueFeedback;
 use super::{Reader, server_shutdown};
-use crate::postgres::replication::slot;
-use crate::postgres::replication::walsender::WalsenderActivity;
-use crate::postgres::source::progress::Urgency;
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::sabotage::{self, Fault};
+use crate::progress::Urgency;
 
 /// How often the connection is tested while reading is paused. A shorter pause has no test, because
 /// finding the connection closed ends the session, and discards the data that is still unread in

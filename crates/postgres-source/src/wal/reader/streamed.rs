@@ -6,15 +6,15 @@
 //! to protocol 2. Each switch needs a reconnect, but the session continues, so no event is sent
 //! twice.
 
+use pgoutbox_primitives::clock::Now;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::info;
 use tokio::time::Instant;
-use tracing::info;
 
 use super::super::start;
 use super::status::NO_REPLY;
 use super::{Reader, TICK};
-use crate::postgres::source::progress::{Protocol, StreamState};
-use crate::primitives::clock::Now;
-use crate::primitives::failure::Failure;
+use crate::progress::{Protocol, StreamState};
 
 /// The SQLSTATE class of a shutdown and of `pg_terminate_backend`.
 const OPERATOR_INTERVENTION: &str = "57";

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::{Reader, TICK, server_shutdown};
-use crate::postgres::source::progress::Urgency;
-use crate::primitives::failure::Failure;
+use crate::progress::Urgency;
 
 /// The reader disconnects from a server with synchronous standbys once the latest snapshot is this
 /// old.

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pgoutbox_config::PostgresConfig;
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{debug, warn};
+use pgoutbox_relay::pause::{PauseChannel, Pauses};
 use tokio::time::timeout;
-use tracing::{debug, warn};
 
 use super::{Acknowledgement, StoredPauses, WRITING};
-use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::store::extra_row::ExtraRow;
-use crate::postgres::store::parked::EpochClaim;
-use crate::primitives::failure::Failure;
-use crate::relay::pause::{PauseChannel, Pauses};
+use crate::extra_row::ExtraRow;
+use crate::parked::EpochClaim;
 
 /// The longest time for which [`PauseFollower::synchronize`] may delay the monitor's sample.
 const SYNCHRONIZE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +48,7 @@ impl PauseFollower {
     }
 
     /// Reads the pauses, and passes them to the relay. A failed read changes nothing.
+    #[boxed]
     pub async fn refresh(&self, session: &SqlSession) -> Result<(), Failure> {
         let Some(set) = &self.set else { return Ok(()) };
         let reads_before = self.finished_reads();
@@ -67,6 +69,7 @@ impl PauseFollower {
     /// Passes on the `pauses` from a read that began when [`Self::finished_reads`] returned
     /// `reads_before`, and stores an acknowledgement if one is due. The next call retries that if
     /// it fails.
+    #[boxed]
     pub async fn synchronize(&self, session: &SqlSession, pauses: Pauses, reads_before: u64) {
         // The backend reads the pauses first, as part of its startup checks.
         if reads_before == 0 {

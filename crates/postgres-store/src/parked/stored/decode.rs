@@ -8,15 +8,15 @@ use std::borrow::Cow;
 use std::num::TryFromIntError;
 use std::time::SystemTime;
 
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::parked::ParkedState;
 use serde::Deserialize as _;
 use serde::de::value::{Error as VariantError, StrDeserializer};
 use tokio_postgres::types::{FromSql, PgLsn};
 use tokio_postgres::{Column, Row};
 
 use super::{StoredEvent, StoredRefusal};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::ParkedState;
 
 /// A row has a value that the relay cannot have written.
 #[derive(Debug, thiserror::Error)]

@@ -1,11 +1,11 @@
 //! Tests that the index finds a table's receipt sources, and counts the sources that it examines.
 
+use pgoutbox_config::Config;
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_table::Catalog;
 use serde_json::json;
 
 use super::*;
-use crate::config::Config;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::Catalog;
 
 /// Returns the tables `t1.outbox` to `t<count>.outbox`, whose OIDs are their numbers, and a state
 /// that has them all.

@@ -6,10 +6,11 @@
 //! `replaced_at` has the columns that came into use in place of another, and `dropped` the dropped
 //! ones. Both record the server's next transaction ID when the relay noticed the change.
 
+use pgoutbox_outbox::ReplacedKey;
+use pgoutbox_primitives::failure::Failure;
+
 use super::{ColumnResolver, NumberedRow};
-use crate::outbox::ReplacedKey;
-use crate::postgres::table::history::advice;
-use crate::primitives::failure::Failure;
+use crate::history::advice;
 
 /// A column of the row that may be the predecessor of a key column.
 #[derive(Clone, Copy)]

@@ -4,11 +4,12 @@
 //! A row must wait if it has a blank in a [`Replacement`], or a key that differs from the one in
 //! the old column.
 
+use pgoutbox_outbox::Tuple;
+use pgoutbox_primitives::failure::Failure;
+
 use super::ColumnResolver;
-use crate::outbox::Tuple;
-use crate::postgres::table::history::replacement::Replacement;
-use crate::postgres::table::history::{ColumnHistory, advice};
-use crate::primitives::failure::Failure;
+use crate::history::replacement::Replacement;
+use crate::history::{ColumnHistory, advice};
 
 /// A current column on which events depend, and for which `former_columns` has no `null` entry.
 #[derive(Clone, Debug)]

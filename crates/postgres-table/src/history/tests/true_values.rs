@@ -8,14 +8,14 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_outbox::{Tuple, Value};
+use pgoutbox_primitives::failure::Failure;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::{FIELDS, Model, SEED_COUNT, UNUSED};
-use crate::outbox::{Tuple, Value};
-use crate::postgres::table::ColumnHistory;
-use crate::primitives::failure::Failure;
+use crate::ColumnHistory;
 
 const KEY: &str = "order_id";
 const VITAL_FIELDS: [&str; 2] = [KEY, "payload"];

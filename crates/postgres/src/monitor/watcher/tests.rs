@@ -8,11 +8,11 @@
 //! The forecast expects parking to release the slot 120 s after the lag exceeds the WAL budget.
 //! `parking_headroom` is how much more WAL can be written before parking reaches its limit.
 
+use pgoutbox_relay::status::state::{BudgetState, BudgetStatus};
 use serde_json::json;
 
 use super::*;
-use crate::postgres::monitor::{HoldingTransaction, WalHolder};
-use crate::relay::status::state::{BudgetState, BudgetStatus};
+use crate::monitor::{HoldingTransaction, WalHolder};
 
 const MIB: u64 = 1 << 20;
 /// The `restart_lsn` and confirmed position of the slots. It is the start of WAL segment 0x40.

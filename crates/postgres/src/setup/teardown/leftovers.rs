@@ -9,17 +9,17 @@
 //! `DropStep::DropLocking` holds a description and a statement that locks one of the application's
 //! tables.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::publication;
+use pgoutbox_postgres_store::StoredState;
+use pgoutbox_postgres_table::{Catalog, StatusColumn, Table};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_report::teardown::DropStep;
 use serde::Deserialize;
 
 use super::privileges::Privileges;
 use super::relay_to_drop::RelayToDrop;
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication;
-use crate::postgres::setup::{TRIAL_COMMENT, live};
-use crate::postgres::store::StoredState;
-use crate::postgres::table::{Catalog, StatusColumn, Table};
-use crate::primitives::failure::Failure;
-use crate::report::teardown::DropStep;
+use crate::setup::{TRIAL_COMMENT, live};
 
 /// Lists the indexes of the tables `$1` that `init` may have built for one of the columns `$2`.
 /// Such an index is not unique, and passes two tests:

@@ -3,10 +3,9 @@
 //!
 //! `pgoutbox drop` prints these statements for the operator, and never runs them.
 
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_primitives::failure::Failure;
 use serde::Deserialize;
-
-use crate::postgres::client::SqlSession;
-use crate::primitives::failure::Failure;
 
 const PRIVILEGES_SQL: &str = include_str!("privileges.sql");
 

@@ -4,16 +4,17 @@
 //! A slot is dropped only if the relay created it, or if the operator named it and it belongs to a
 //! relay.
 
-use crate::config::{Origin, PostgresConfig, Shard, TableConfig};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
-use crate::postgres::state::Membership;
-use crate::postgres::store;
-use crate::postgres::store::relay_row::{created_slot, relays};
-use crate::postgres::store::{StoredState, TableState};
-use crate::primitives::advice::INIT;
-use crate::primitives::failure::Failure;
+use pgoutbox_config::{Origin, PostgresConfig, Shard, TableConfig};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_replication::slot::{self, PLUGIN, SlotInfo};
+use pgoutbox_postgres_state::Membership;
+use pgoutbox_postgres_store as store;
+use pgoutbox_postgres_store::relay_row::{created_slot, relays};
+use pgoutbox_postgres_store::{StoredState, TableState};
+use pgoutbox_primitives::advice::INIT;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
 
 const CURRENT_DATABASE_SQL: &str = "SELECT current_database()::text";
 
@@ -43,6 +44,7 @@ pub struct RelayToDrop {
 impl RelayToDrop {
     /// Looks up the relay with the slot `requested_slot`, or the configured relay if that is
     /// `None`.
+    #[boxed]
     pub async fn find(
         session: &SqlSession,
         configured: &PostgresConfig,

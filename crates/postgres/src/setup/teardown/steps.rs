@@ -10,20 +10,21 @@
 
 use std::time::Duration;
 
+use pgoutbox_postgres_client::{Limits, SqlSession};
+use pgoutbox_postgres_jobs::schedule;
+use pgoutbox_postgres_replication::quote::{TableName, literal};
+use pgoutbox_postgres_source::poll::WakeupTrigger;
+use pgoutbox_postgres_store::receipts::schema::{self, ReceiptAccess};
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_report::teardown::DropStep;
 use postgres_protocol::escape::escape_identifier;
 
 use super::leftovers::LeftoverSearch;
 use super::relay_to_drop::RelayToDrop;
-use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::jobs::schedule;
-use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::setup::TRIAL_COMMENT;
-use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
-use crate::postgres::store::relay_row::relays;
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
-use crate::report::teardown::DropStep;
+use crate::setup::TRIAL_COMMENT;
 
 /// How long a statement is retried while a table is locked.
 const LOCK_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,21 +58,20 @@ SELECT string_agg(oid::regprocedure::text, ', ')
 FROM pg_proc
 WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')";
 
-impl DropStep {
-    /// Returns the step's SQL with a semicolon, if the step belongs to the main transaction.
-    fn statement(&self) -> Option<String> {
-        match self {
-            Self::Drop(_, sql) | Self::DropSlot(_, sql) | Self::TerminateConnection(_, sql) => {
-                Some(format!("{sql}; "))
-            }
-            Self::DropLocking(..) | Self::Keep(..) => None,
-        }
+/// Returns the step's SQL with a semicolon, if the step belongs to the main transaction.
+fn statement_of(step: &DropStep) -> Option<String> {
+    match step {
+        DropStep::Drop(_, sql)
+        | DropStep::DropSlot(_, sql)
+        | DropStep::TerminateConnection(_, sql) => Some(format!("{sql}; ")),
+        DropStep::DropLocking(..) | DropStep::Keep(..) => None,
     }
 }
 
 /// Drops each trigger and index in its own transaction, and then everything else in one. If
 /// `session` lacks the REPLICATION privilege, the caller passes a `slot_session`, which drops the
 /// slots separately.
+#[boxed]
 pub async fn execute(
     session: &SqlSession,
     slot_session: Option<&SqlSession>,
@@ -86,7 +86,7 @@ pub async fn execute(
     let mut objects_sql = String::new();
     let mut slots_sql = String::new();
     for step in steps {
-        let Some(statement) = step.statement() else { continue };
+        let Some(statement) = statement_of(step) else { continue };
         if matches!(step, DropStep::DropSlot(..) | DropStep::TerminateConnection(..)) {
             slots_sql.push_str(&statement);
         } else {
@@ -120,6 +120,7 @@ pub async fn execute(
 
 /// Drops the schema `pgoutbox` if it has outlived `dropped` and every other relay, and
 /// returns that step. Two concurrent drops each plan to keep the schema for the other's relay.
+#[boxed]
 pub async fn drop_unused_schema(
     session: &SqlSession,
     dropped: &RelayToDrop,
@@ -137,7 +138,7 @@ pub async fn drop_unused_schema(
     let current_role = None;
     let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
     let step = dropped.schema_step(session, has_receipts).await?;
-    let Some(sql) = step.statement() else { return Ok(None) };
+    let Some(sql) = statement_of(&step) else { return Ok(None) };
     run_transaction(session, Limits::INHERITED, &sql).await?;
     Ok(Some(step))
 }
@@ -156,6 +157,7 @@ async fn run_transaction(session: &SqlSession, limits: Limits, sql: &str) -> Res
 /// `set` is the name of the relay or set whose wakeup triggers are dropped too. With `None`, the
 /// triggers remain. The last steps list what is kept, which includes the privileges of the relay's
 /// `role`, if that is known.
+#[boxed]
 pub async fn plan_steps(
     session: &SqlSession,
     set: Option<&str>,
@@ -221,6 +223,7 @@ async fn trigger_steps(
 impl RelayToDrop {
     /// Returns the step that drops or keeps the publication, if it exists. It is dropped only if
     /// its comment shows that pgoutbox created it, and no other client may be reading it.
+    #[boxed]
     pub async fn publication_step(
         &self,
         session: &SqlSession,

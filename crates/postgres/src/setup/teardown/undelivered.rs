@@ -6,16 +6,18 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::{PostgresConfig, SourceMode};
+use pgoutbox_postgres_client::SqlSession;
+use pgoutbox_postgres_replication::{publication, slot};
+use pgoutbox_postgres_state::Source;
+use pgoutbox_postgres_store::relay_row::relays;
+use pgoutbox_postgres_store::{RelayView, UnprocessedRows, lease};
+use pgoutbox_primitives::advice::{INIT, PARKED_LIST, RECOVER};
+use pgoutbox_primitives::boxed;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::unit::counted;
+
 use super::relay_to_drop::RelayToDrop;
-use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::SqlSession;
-use crate::postgres::replication::{publication, slot};
-use crate::postgres::state::Source;
-use crate::postgres::store::relay_row::relays;
-use crate::postgres::store::{RelayView, UnprocessedRows, lease};
-use crate::primitives::advice::{INIT, PARKED_LIST, RECOVER};
-use crate::primitives::failure::Failure;
-use crate::primitives::unit::counted;
 
 /// The problem to report for a relay whose tables and publication are unknown.
 const UNKNOWN_SOURCES_PROBLEM: &str =
@@ -30,6 +32,7 @@ const STOP_RELAY_FIX: &str =
 impl RelayToDrop {
     /// Returns the reason not to drop the relay yet, if there is one. `slot_session` is used to
     /// peek into the slot, which requires the REPLICATION privilege.
+    #[boxed]
     pub async fn refusal(
         &self,
         session: &SqlSession,
@@ -47,6 +50,7 @@ impl RelayToDrop {
 
     /// Returns a reason not to drop the relay if a process still reads its slot or polls its
     /// tables.
+    #[boxed]
     pub async fn refusal_while_running(
         &self,
         session: &SqlSession,
@@ -72,6 +76,7 @@ impl RelayToDrop {
     }
 
     /// Describes the relay process that holds the polling lease, such as `pid 7 on web-1`.
+    #[boxed]
     pub async fn polling_process(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         match &self.name {
             Some(name) if self.has_stored_state => lease::other_holder(session, name).await,

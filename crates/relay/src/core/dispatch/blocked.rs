@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::log_limit::LogLimit;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::relay::status::state::BlockedDestination;
+use crate::status::state::BlockedDestination;
 
 /// The status lists at most this many blocked destinations per sink.
 const MAX_LISTED_DESTINATIONS: usize = 100;

@@ -15,7 +15,7 @@
 //! keys counts, because a single event may be the cause. Each of the other keys counts once it has
 //! also failed in a request of its own.
 //!
-//! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking)
+//! An open breaker does not itself prevent sending. Instead, [parking](crate::core::parking)
 //! evicts the queued events. If a test event is acknowledged, the breaker is removed.
 
 use std::collections::{BTreeMap, HashSet};
@@ -23,13 +23,12 @@ use std::hash::BuildHasher as _;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
+use pgoutbox_primitives::failure::{Failure, FailureKind};
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::RoutedEvent;
+use pgoutbox_sink::Lane;
 use tokio::time::Instant;
-use tracing::{info, warn};
-
-use crate::primitives::failure::{Failure, FailureKind};
-use crate::primitives::sabotage::{self, Fault};
-use crate::routing::RoutedEvent;
-use crate::sink::Lane;
 
 /// A breaker opens after this many failures, if nothing succeeds for [`OPEN_AFTER`]. The count
 /// alone is not enough, because a healthy receiver with a rate limit fails many requests at once.

@@ -7,9 +7,8 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::{Failure, FailureKind};
 use tokio::time::Instant;
-
-use crate::primitives::failure::{Failure, FailureKind};
 
 /// The limit is counted in *steps*. Each success adds one step, and this many steps allow one more
 /// request in flight.

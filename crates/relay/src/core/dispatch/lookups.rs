@@ -1,5 +1,5 @@
-//! Decides which events a sink may [find](crate::sink::SinkClient::find) in its broker, and for how
-//! long the sinks are asked.
+//! Decides which events a sink may [find](pgoutbox_sink::SinkClient::find) in its broker, and for
+//! how long the sinks are asked.
 //!
 //! A session reads again whatever its predecessor has not confirmed, and a broker may already have
 //! some of that. The dispatchers therefore ask their sinks about each event, until every commit
@@ -7,11 +7,11 @@
 
 use std::ops::Range;
 
+use pgoutbox_outbox::Position;
+use pgoutbox_routing::RouteIndex;
 use tokio::time::Instant;
 
-use crate::outbox::Position;
-use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::routing::RouteIndex;
+use crate::core::unsettled::{Origin, Unsettled};
 
 /// The state of a session that has not caught up yet.
 #[derive(Debug)]

@@ -21,8 +21,17 @@ mod status;
 use std::collections::HashSet;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::metrics::SinkMetrics;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
+use pgoutbox_sink::{
+    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Pace, Recall, RecordOffset, SessionNews,
+    Sink, SinkUpdate,
+};
 use tokio::time::Instant;
-use tracing::warn;
 
 use self::pause::ActivePause;
 use self::unanswered::UnansweredEvents;
@@ -35,20 +44,11 @@ use super::rate::RateLimiter;
 use super::returned;
 use super::slots::RequestSlots;
 use super::spans::SinkSpans;
-use crate::primitives::failure::Failure;
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::metrics::SinkMetrics;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::core::doubts::InDoubtEvents;
-use crate::relay::core::order::{Delivery, DeliveryQueue};
-use crate::relay::core::retry_limit::RetryLimiter;
-use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::status::board::TrafficBoard;
-use crate::routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
-use crate::sink::{
-    Capabilities, DeliveryId, Lane, LaneLimit, Mailbox, Pace, Recall, RecordOffset, SessionNews,
-    Sink, SinkUpdate,
-};
+use crate::core::doubts::InDoubtEvents;
+use crate::core::order::{Delivery, DeliveryQueue};
+use crate::core::retry_limit::RetryLimiter;
+use crate::core::unsettled::{Origin, Unsettled};
+use crate::status::board::TrafficBoard;
 
 /// Limits how often rejections are logged, because a full broker queue can reject a thousand keys
 /// at once.
@@ -86,7 +86,7 @@ pub struct SinkDispatcher {
     /// Since when this sink's events have filled most of the window, if they do.
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
-    pub(in crate::relay::core) in_doubt: InDoubtEvents,
+    pub(in crate::core) in_doubt: InDoubtEvents,
     /// The events that may still arrive during a pause, although `order` no longer has them in
     /// flight.
     unanswered: UnansweredEvents,

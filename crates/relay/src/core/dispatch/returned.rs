@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::{Failure, FailureClass, FailureKind};
+use pgoutbox_sink::NO_ROUTE;
 use rand::RngExt;
 
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::{Failure, FailureClass, FailureKind};
-use crate::relay::core::retry_limit::RetryLimiter;
-use crate::sink::NO_ROUTE;
+use crate::core::retry_limit::RetryLimiter;
 
 /// A warning is logged for this failed attempt of an event, and for no other. A problem that ends
 /// sooner, such as a briefly full queue, needs no operator.

@@ -30,13 +30,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
+use pgoutbox_primitives::failure::{Failure, FailureKind, FailureScope};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::Destination;
+use pgoutbox_sink::DeliveryId;
 use tokio::time::Instant;
 
 use super::limit::AdaptiveLimit;
-use crate::primitives::failure::{Failure, FailureKind, FailureScope};
-use crate::primitives::sabotage::{self, Fault};
-use crate::routing::Destination;
-use crate::sink::DeliveryId;
 
 /// After this many destinations have begun to fail with no success in between, the whole sink
 /// counts as overloaded.

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use crate::primitives::failure::Failure;
-use crate::primitives::span::{SendSpan, SpanQueue, TraceParent};
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::{Destination, RoutedEvent};
-use crate::sink::RecordOffset;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::span::{SendSpan, SpanQueue, TraceParent};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{Destination, RoutedEvent};
+use pgoutbox_sink::RecordOffset;
 
 #[derive(Debug)]
 pub(super) struct SinkSpans {

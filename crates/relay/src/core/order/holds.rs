@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_sink::{DeliveryId, Lane};
 use tokio::time::Instant;
-
-use crate::sink::{DeliveryId, Lane};
 
 /// The held lanes. Each has one hold, because a sink that sends requests has one event in flight
 /// per lane.

@@ -6,9 +6,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pgoutbox_sink::{LaneLimit, Pace};
 use tokio::time::Instant;
-
-use crate::sink::{LaneLimit, Pace};
 
 /// A lane that has had no acknowledgement for this long starts with a single event again. By then,
 /// the topic's retention may have deleted the producer's last records, which can make the broker

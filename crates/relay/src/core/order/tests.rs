@@ -15,11 +15,11 @@ mod partitions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::window::Window;
 use proptest::prelude::*;
 
 use super::lane::SLOW_START_AFTER_IDLE;
 use super::*;
-use crate::primitives::window::Window;
 
 const LANE: Lane = Lane(1);
 const OTHER_LANE: Lane = Lane(2);

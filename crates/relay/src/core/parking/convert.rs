@@ -6,21 +6,22 @@
 
 use std::time::Duration;
 
-use crate::outbox::{
+use pgoutbox_outbox::{
     INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, OutboxEvent, Place, Position, Transaction, Value,
 };
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::WindowReservation;
-use crate::relay::core::context::Context;
-use crate::relay::core::doubts::InDoubtEvents;
-use crate::relay::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, waiting_behind_failure};
-use crate::relay::core::unsettled::Unsettled;
-use crate::relay::parked::{
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
+
+use crate::core::context::Context;
+use crate::core::doubts::InDoubtEvents;
+use crate::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, waiting_behind_failure};
+use crate::core::unsettled::Unsettled;
+use crate::parked::{
     ParkedEvent, ParkedQueueSummary, ParkedState, PendingDeadLetter, Refusal, qualified_name,
 };
-use crate::relay::store::StoreContent;
-use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
+use crate::store::StoreContent;
 
 /// Converts an event that leaves its sink to wait in memory. `rejection` is `None` if it only waits
 /// behind another event. `state` is the state that its row will have if it is stored.
@@ -187,14 +188,14 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
 
 /// Returns the table-wide key for this event. For a logical message, the message's prefix takes the
 /// place of the table.
-pub(in crate::relay::core) fn table_wide_key(event: &RoutedEvent) -> u64 {
+pub(in crate::core) fn table_wide_key(event: &RoutedEvent) -> u64 {
     let shape = &event.event.shape;
     ordering_hash(&shape.schema, &shape.table, /* parts */ &[])
 }
 
 /// The key whose later events must wait for an event that cannot be routed. If its key is unknown,
 /// this is the table-wide key.
-pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
+pub(in crate::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
     let shape = &event.event.shape;
     if event.has_unknown_key {
         Some(ordering_hash(&shape.schema, &shape.table, &[]))

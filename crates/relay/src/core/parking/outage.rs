@@ -2,17 +2,17 @@
 //!
 //! Parking lets the events for healthy destinations pass those for a failing one. A total outage
 //! has no healthy destination, so the events stay in the source until the [WAL
-//! budget](crate::relay::core::pressure) is exceeded.
+//! budget](crate::core::pressure) is exceeded.
 
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::Parker;
-use crate::primitives::failure::Failure;
-use crate::relay::core::context::Context;
-use crate::relay::core::dispatch::SinkDispatcher;
-use crate::relay::core::unsettled::Unsettled;
+use crate::core::context::Context;
+use crate::core::dispatch::SinkDispatcher;
+use crate::core::unsettled::Unsettled;
 
 /// Parking stays suspended for this long after an outage, because the other destinations usually
 /// recover moments later.
@@ -35,12 +35,12 @@ pub(super) struct OutageState {
 
 impl Parker {
     /// Whether there is a total outage right now.
-    pub(in crate::relay::core) fn is_outage(&self, cx: &Context<'_>) -> bool {
+    pub(in crate::core) fn is_outage(&self, cx: &Context<'_>) -> bool {
         cx.pipeline.dispatch.sinks().all(|sink| self.why_unavailable(cx, sink).is_some())
     }
 
     /// Why a sink accepts no events, or `None` if no such reason is known.
-    pub(in crate::relay::core) fn why_unavailable<'a>(
+    pub(in crate::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
         sink: &'a SinkDispatcher,
@@ -60,21 +60,21 @@ impl Parker {
     /// Whether any dead letters are in memory. Unlike other events, they are parked even during an
     /// outage. That frees room in the window, so the core need not start a lookahead in order
     /// to read on.
-    pub(in crate::relay::core) fn will_park_dead_letters(&self, cx: &Context<'_>) -> bool {
+    pub(in crate::core) fn will_park_dead_letters(&self, cx: &Context<'_>) -> bool {
         self.queues.holds_dead_letters()
             || cx.pipeline.dispatch.sinks().any(SinkDispatcher::has_unstored_dead_letters)
     }
 
     /// Records whether reading has to wait until the held events are stored.
-    pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
+    pub(in crate::core) fn set_starved(&mut self, is_starved: bool) {
         self.outage.is_starved = is_starved;
     }
 
-    pub(in crate::relay::core) fn set_source_exhausted(&mut self, is_exhausted: bool) {
+    pub(in crate::core) fn set_source_exhausted(&mut self, is_exhausted: bool) {
         self.outage.is_source_exhausted = is_exhausted;
     }
 
-    pub(in crate::relay::core) fn take_rejected_probes(&mut self) -> Vec<Unsettled> {
+    pub(in crate::core) fn take_rejected_probes(&mut self) -> Vec<Unsettled> {
         std::mem::take(&mut self.outage.rejected_probes)
     }
 

@@ -6,16 +6,12 @@
 
 use super::Parker;
 use super::rejection::FailureOrigin;
-use crate::relay::core::context::Context;
-use crate::relay::pause::PausedSink;
+use crate::core::context::Context;
+use crate::pause::PausedSink;
 
 impl Parker {
     /// Pauses the listed sinks, and resumes all others.
-    pub(in crate::relay::core) fn set_pauses(
-        &mut self,
-        cx: &mut Context<'_>,
-        pauses: &[PausedSink],
-    ) {
+    pub(in crate::core) fn set_pauses(&mut self, cx: &mut Context<'_>, pauses: &[PausedSink]) {
         let mut paused_sinks = Vec::new();
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
@@ -34,7 +30,7 @@ impl Parker {
     /// Whether the events of paused sinks are being evicted. That is useful only if another sink
     /// can deliver meanwhile, or if the WAL budget is exceeded. It also needs a store, and a
     /// session that has not lost its source.
-    pub(in crate::relay::core) fn evicts_paused_events(&self, cx: &Context<'_>) -> bool {
+    pub(in crate::core) fn evicts_paused_events(&self, cx: &Context<'_>) -> bool {
         self.has_store()
             && cx.shutdown.is_connected()
             && (cx.pipeline.dispatch.is_any_reachable() || cx.pipeline.pressure.requires_eviction())

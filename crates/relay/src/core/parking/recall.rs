@@ -4,19 +4,20 @@
 //! The parker recalls and evicts events after rejections, and periodically. A few retried events
 //! stay queued as test events, to show when their destination has recovered.
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_sink::Recall;
+
 use super::Parker;
 use super::rejection::FailureOrigin;
-use crate::primitives::failure::Failure;
-use crate::relay::core::context::Context;
-use crate::relay::core::queues::MAX_PROBES_PER_SINK;
-use crate::relay::core::resend_outcomes;
-use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::sink::Recall;
+use crate::core::context::Context;
+use crate::core::queues::MAX_PROBES_PER_SINK;
+use crate::core::resend_outcomes;
+use crate::core::unsettled::{Origin, Unsettled};
 
 impl Parker {
     /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination
     /// is blocked.
-    pub(in crate::relay::core) fn recall_blocked(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::core) fn recall_blocked(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             let queues = &self.queues;

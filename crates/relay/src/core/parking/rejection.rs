@@ -15,24 +15,26 @@
 
 use std::time::Duration;
 
-use tracing::{error, warn};
+use pgoutbox_config::RejectionPolicy;
+use pgoutbox_outbox::{OutboxEvent, Place, Transaction};
+use pgoutbox_primitives::failure::{Failure, FailureClass, FailureScope};
+use pgoutbox_primitives::log::{error, warn};
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::{
+    DeadLetterCause, RouteIndex, TABLE_GAP_CODE, UNMATCHED_CODE, Undeliverable,
+};
+use pgoutbox_schema::ProvisionalVerdict;
 
 use super::{Parker, convert, schema_wait};
-use crate::config::RejectionPolicy;
-use crate::outbox::{OutboxEvent, Place, Transaction};
-use crate::primitives::failure::{Failure, FailureClass, FailureScope};
-use crate::primitives::window::WindowReservation;
-use crate::relay::core::context::Context;
-use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
-use crate::relay::core::recorder::dropped_by;
-use crate::relay::core::resend_outcomes;
-use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{ParkedState, PendingDeadLetter, Refusal};
-use crate::relay::receipt::{Disposition, FinalOutcome};
-use crate::relay::status::journal::SampledOutcome;
-use crate::relay::store::StoreJob;
-use crate::routing::{DeadLetterCause, RouteIndex, TABLE_GAP_CODE, UNMATCHED_CODE, Undeliverable};
-use crate::schema::ProvisionalVerdict;
+use crate::core::context::Context;
+use crate::core::queues::{Cause, HeldEvent, QueueId, RetryId};
+use crate::core::recorder::dropped_by;
+use crate::core::resend_outcomes;
+use crate::core::unsettled::{Origin, Unsettled};
+use crate::parked::{ParkedState, PendingDeadLetter, Refusal};
+use crate::receipt::{Disposition, FinalOutcome};
+use crate::status::journal::SampledOutcome;
+use crate::store::StoreJob;
 
 /// How an event came to have a failure.
 #[derive(Clone, Copy)]
@@ -202,7 +204,7 @@ impl Parker {
     }
 
     /// Applies the policy to a live event that cannot be routed.
-    pub(in crate::relay::core) fn on_unroutable(
+    pub(in crate::core) fn on_unroutable(
         &mut self,
         cx: &mut Context<'_>,
         event: Undeliverable,

@@ -13,22 +13,22 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::info;
 use tokio::time::Instant;
-use tracing::info;
 
 use super::{Parker, convert};
-use crate::outbox::Place;
-use crate::primitives::failure::Failure;
-use crate::relay::backend::Storage;
-use crate::relay::control::{ParkedAnswer, ParkedRequest};
-use crate::relay::core::context::Context;
-use crate::relay::core::dispatch::SinkDispatcher;
-use crate::relay::core::interface::Effects;
-use crate::relay::core::queues::{Flush, HeldEvent};
-use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{EventName, ParkedFilter, ParkedQueueSummary, qualified_name};
-use crate::relay::receipt::{Disposition, FinalOutcome};
-use crate::relay::store::{StoreContent, StoreJob};
+use crate::backend::Storage;
+use crate::control::{ParkedAnswer, ParkedRequest};
+use crate::core::context::Context;
+use crate::core::dispatch::SinkDispatcher;
+use crate::core::interface::Effects;
+use crate::core::queues::{Flush, HeldEvent};
+use crate::core::unsettled::{Origin, Unsettled};
+use crate::parked::{EventName, ParkedFilter, ParkedQueueSummary, qualified_name};
+use crate::receipt::{Disposition, FinalOutcome};
+use crate::store::{StoreContent, StoreJob};
 
 /// How long a request waits for pending writes and retries. After that it applies to what is
 /// stored.
@@ -52,12 +52,12 @@ impl ActiveRequest {
 }
 
 impl Parker {
-    pub(in crate::relay::core) fn has_request(&self) -> bool {
+    pub(in crate::core) fn has_request(&self) -> bool {
         self.request.is_some()
     }
 
     /// Whether a retry or a skip is in progress.
-    pub(in crate::relay::core) fn has_changing_request(&self) -> bool {
+    pub(in crate::core) fn has_changing_request(&self) -> bool {
         self.request.as_ref().is_some_and(|it| it.request != ParkedRequest::Refresh)
     }
 
@@ -68,7 +68,7 @@ impl Parker {
     /// Starts a request, or replies at once if there is no store or the request needs no store job.
     /// Two requests need none: `Locate` counts the events in memory that have given IDs, and
     /// `Resend` announces a resend.
-    pub(in crate::relay::core) fn on_request(
+    pub(in crate::core) fn on_request(
         &mut self,
         cx: &mut Context<'_>,
         request: ParkedRequest,

@@ -1,4 +1,4 @@
-//! Tells a [resend](crate::relay::core::resend_orders) which blocked keys are worth waiting for.
+//! Tells a [resend](crate::core::resend_orders) which blocked keys are worth waiting for.
 //!
 //! A resent event never overtakes the waiting events of its key. If those need an operator, the
 //! resend omits the key. If only an outage has delayed them, the resend waits, because an outage
@@ -6,15 +6,16 @@
 
 use std::collections::HashSet;
 
+use pgoutbox_primitives::failure::{BEHIND_EARLIER_EVENT, FailureScope};
+
 use super::Parker;
-use crate::primitives::failure::{BEHIND_EARLIER_EVENT, FailureScope};
-use crate::relay::core::context::Context;
-use crate::relay::core::queues::{Cause, GroupId, QueueId, Queues};
-use crate::relay::core::unsettled::Unsettled;
+use crate::core::context::Context;
+use crate::core::queues::{Cause, GroupId, QueueId, Queues};
+use crate::core::unsettled::Unsettled;
 
 impl Parker {
     /// Returns the hashes of the ordering keys that are blocked for a reason other than an outage.
-    pub(in crate::relay::core) fn keys_to_omit(&self, cx: &Context<'_>) -> HashSet<u64> {
+    pub(in crate::core) fn keys_to_omit(&self, cx: &Context<'_>) -> HashSet<u64> {
         let blocked = self.queues.blocked_keys();
         let is_down = |cause: &Cause| is_destination_down(cx, cause);
         let omitted = blocked
@@ -23,11 +24,7 @@ impl Parker {
     }
 
     /// Whether the earlier events of this event's key wait only because of an outage.
-    pub(in crate::relay::core) fn waits_behind_outage(
-        &self,
-        cx: &Context<'_>,
-        event: &Unsettled,
-    ) -> bool {
+    pub(in crate::core) fn waits_behind_outage(&self, cx: &Context<'_>, event: &Unsettled) -> bool {
         let group = self.group_of_key(&event.event, event.place);
         let is_down = |cause: &Cause| is_destination_down(cx, cause);
         group.is_some_and(|group| is_blocked_by_outage(&self.queues, event.queue(), group, is_down))
@@ -73,11 +70,11 @@ fn is_destination_down(cx: &Context<'_>, cause: &Cause) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::Failure;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::primitives::failure::Failure;
-    use crate::relay::core::queues::fixture::ParkedKey;
+    use crate::core::queues::fixture::ParkedKey;
 
     #[test]
     fn a_resend_does_not_wait_for_a_deferred_key() {

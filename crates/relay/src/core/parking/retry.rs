@@ -1,6 +1,6 @@
 //! Retries waiting events, from memory and from the store, with the current routes.
 //!
-//! The [queues](crate::relay::core::queues) choose which keys to retry, and this module routes and
+//! The [queues](crate::core::queues) choose which keys to retry, and this module routes and
 //! sends their events. A key's stored events go first, one page at a time. Its held events follow
 //! once the stored ones are delivered and removed. Every event of a retry is reported back to the
 //! queues as settled, rejected or recalled. An event that is never sent counts as recalled.
@@ -8,24 +8,24 @@
 //! The routes may have changed since an event failed, so it may now be dropped, or belong to
 //! another sink's queue.
 
-use tracing::warn;
+use pgoutbox_outbox::{OutboxEvent, Position};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::log::warn;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::{RouteIndex, Routed, Undeliverable};
 
 use super::{Parker, convert};
-use crate::outbox::{OutboxEvent, Position};
-use crate::primitives::failure::Failure;
-use crate::primitives::window::WindowReservation;
-use crate::relay::core::context::Context;
-use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
-use crate::relay::core::recorder::dropped_by;
-use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState, Refusal};
-use crate::relay::store::StoreJob;
-use crate::routing::{RouteIndex, Routed, Undeliverable};
+use crate::core::context::Context;
+use crate::core::queues::{Cause, HeldEvent, QueueId, RetryId};
+use crate::core::recorder::dropped_by;
+use crate::core::unsettled::{Origin, Unsettled};
+use crate::parked::{ParkedEvent, ParkedPage, ParkedState, Refusal};
+use crate::store::StoreJob;
 
 impl Parker {
     /// Starts the retries that are due. Held events are sent at once, and stored ones are first
     /// requested from the store.
-    pub(in crate::relay::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
         // The parker sets `may_retry` whenever something has changed that may allow a retry.
         let may_retry = std::mem::take(&mut self.may_retry);
         if !may_retry || !cx.shutdown.is_running() {

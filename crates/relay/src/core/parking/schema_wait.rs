@@ -10,15 +10,15 @@
 
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::{SCHEMA_CODES, Undeliverable};
 use tokio::time::Instant;
 
 use super::Parker;
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::core::context::Context;
-use crate::relay::core::queues::{Cause, SCHEMA_REFRESH};
-use crate::relay::parked::Refusal;
-use crate::routing::{SCHEMA_CODES, Undeliverable};
+use crate::core::context::Context;
+use crate::core::queues::{Cause, SCHEMA_REFRESH};
+use crate::parked::Refusal;
 
 /// Waiting events are retried when a refresh ends, and also at this interval. A retry skips any key
 /// whose events the store is reading or writing at that moment, and without the periodic retry such

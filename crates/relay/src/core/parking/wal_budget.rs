@@ -1,25 +1,21 @@
-//! Gathers the facts from which [`pressure`](crate::relay::core::pressure) decides whether to park
+//! Gathers the facts from which [`pressure`](crate::core::pressure) decides whether to park
 //! events during an outage.
 //!
 //! On each tick, this module reports the oldest unsettled event, and the *demand*: what would have
 //! to be parked to release the WAL, and how much room the store has.
 
 use super::{Parker, convert};
-use crate::relay::core::context::Context;
-use crate::relay::core::dispatch::SinkDispatcher;
-use crate::relay::core::pressure::{ParkingDemand, WaitingEvent};
-use crate::relay::parked::ParkedTotals;
-use crate::relay::source::RetainedLog;
-use crate::relay::status::state::BudgetState;
+use crate::core::context::Context;
+use crate::core::dispatch::SinkDispatcher;
+use crate::core::pressure::{ParkingDemand, WaitingEvent};
+use crate::parked::ParkedTotals;
+use crate::source::RetainedLog;
+use crate::status::state::BudgetState;
 
 impl Parker {
     /// Starts, updates or ends the pressure. `log` is `None` unless the source retains WAL and has
     /// a budget for it.
-    pub(in crate::relay::core) fn update_pressure(
-        &self,
-        cx: &mut Context<'_>,
-        log: Option<RetainedLog>,
-    ) {
+    pub(in crate::core) fn update_pressure(&self, cx: &mut Context<'_>, log: Option<RetainedLog>) {
         // The state is moved out for the update, so that `cx` can be borrowed at the same time.
         let mut pressure = std::mem::take(&mut cx.pipeline.pressure);
         // The pressure ends once the destination of the event that started it has recovered, or its

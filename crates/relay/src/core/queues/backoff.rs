@@ -7,8 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+
 use super::QueueId;
-use crate::primitives::backoff::BackoffPolicy;
 
 /// The highest level, from which the delay no longer doubles.
 const MAX_LEVEL: u8 = 6;
@@ -152,8 +153,9 @@ pub(super) fn ticks(duration: Duration) -> Deciseconds {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_outbox::Place;
+
     use super::*;
-    use crate::outbox::Place;
 
     fn backoff(age_seconds: u64, now: Deciseconds) -> KeyBackoff {
         let policy =

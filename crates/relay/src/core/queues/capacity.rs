@@ -14,7 +14,7 @@
 //! until the store has read them, so one that exceeds this limit is dropped from memory again, and
 //! its key waits in line for the loaded ones.
 
-use crate::primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::sabotage::{self, Fault};
 
 /// The capacity is at least this large, even with a small window. A load can return megabytes if
 /// its events are larger than expected, and must then still leave room for other groups.

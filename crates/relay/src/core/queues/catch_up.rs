@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::Queues;
 use super::groups::FailureGroup;
-use crate::primitives::failure::Failure;
 
 /// The rate of a catch-up is measured over this time.
 const RATE_WINDOW: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@
 //! without a limit its whole backlog would move into the store. That would raise the alert
 //! `PgoutboxParkingFull` after the outage has ended, and leave no room for events that really fail.
 
-use crate::relay::parked::ParkedTotals;
+use crate::parked::ParkedTotals;
 
 /// A catch-up may fill the store up to half of its limit. If the outage has already filled more,
 /// one new event may be parked for every two that are delivered, so that the store shrinks while

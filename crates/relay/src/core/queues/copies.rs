@@ -10,8 +10,9 @@
 //! sent again. Copies are tracked by the event's sequence number, which stays the same while the
 //! event is retried, held again or dead-lettered.
 
+use pgoutbox_outbox::Place;
+
 use super::{HeldEvent, HeldEvents, Queues};
-use crate::outbox::Place;
 
 #[derive(Debug)]
 pub(super) struct StoredCopy {

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
+use pgoutbox_outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::SinkIndex;
 use tokio::time::Instant;
 
 use super::{Cause, GroupId, HeldEvent, LoadCapacity, QueueId, Queues, StoredQueue};
-use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::window::WindowReservation;
-use crate::relay::parked::{ParkedState, ParkedTotals};
-use crate::routing::SinkIndex;
+use crate::parked::{ParkedState, ParkedTotals};
 
 /// Queues in which a single key has parked events.
 pub struct ParkedKey {

@@ -15,16 +15,16 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use pgoutbox_primitives::backoff::BackoffPolicy;
+use pgoutbox_primitives::failure::{BEHIND_EARLIER_EVENT, Failure, FailureScope};
+use pgoutbox_primitives::log::{info, warn};
+use pgoutbox_primitives::log_limit::LogLimit;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{Destination, SinkIndex, TABLE_GAP_CODE};
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::backoff::WaitingKeys;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::{BEHIND_EARLIER_EVENT, Failure, FailureScope};
-use crate::primitives::log_limit::LogLimit;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::grouping_code;
-use crate::routing::{Destination, SinkIndex, TABLE_GAP_CODE};
+use crate::parked::grouping_code;
 
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };

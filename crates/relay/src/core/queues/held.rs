@@ -5,11 +5,11 @@
 
 use std::collections::VecDeque;
 
+use pgoutbox_outbox::{OutboxEvent, Place, Transaction};
+use pgoutbox_primitives::window::WindowReservation;
 use tokio::time::Instant;
 
-use crate::outbox::{OutboxEvent, Place, Transaction};
-use crate::primitives::window::WindowReservation;
-use crate::relay::parked::{ParkedState, Refusal};
+use crate::parked::{ParkedState, Refusal};
 
 /// An event that waits in memory. It is kept as an outbox row, and is routed again for each retry.
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 
 use super::retries::RetryKind;
 use super::{KeyState, Queues};
-use crate::relay::core::unsettled::Origin;
-use crate::relay::parked::ParkedState;
+use crate::core::unsettled::Origin;
+use crate::parked::ParkedState;
 
 impl Queues {
     /// Panics if anything is inconsistent. `origins` has the origin of every event that is queued

@@ -14,10 +14,10 @@
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
+use pgoutbox_outbox::Place;
+use pgoutbox_routing::SinkIndex;
 
 use super::{GroupId, KeyBackoff, RetryId};
-use crate::outbox::Place;
-use crate::routing::SinkIndex;
 
 /// Identifies the queue of one ordering key in one sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

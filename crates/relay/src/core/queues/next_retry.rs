@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::clock::Now;
 use tokio::time::Instant;
 
 use super::{BlockedKey, KeyState, Queues};
-use crate::outbox::Place;
-use crate::primitives::clock::Now;
-use crate::relay::control::RetryTimes;
+use crate::control::RetryTimes;
 
 /// The unit in which a key stores the end of its backoff.
 const BACKOFF_TICK: Duration = Duration::from_millis(100);

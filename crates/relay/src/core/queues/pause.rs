@@ -3,10 +3,11 @@
 //!
 //! A key that was blocked before the pause keeps its cause.
 
+use pgoutbox_routing::SinkIndex;
+
 use super::retries::RetryKind;
 use super::{Cause, Queues};
-use crate::relay::pause::PAUSED_CODE;
-use crate::routing::SinkIndex;
+use crate::pause::PAUSED_CODE;
 
 impl Cause {
     /// Whether this cause is a current or past pause of the sink, and not a failure.

@@ -6,9 +6,10 @@
 //! table or logical message prefix whose keys are unknown. An event never waits for the events of
 //! another sink.
 
+use pgoutbox_outbox::Place;
+
 use super::{GroupId, KeyState, QueueId, Queues};
-use crate::outbox::Place;
-use crate::relay::core::unsettled::Origin;
+use crate::core::unsettled::Origin;
 
 impl Queues {
     /// The group of this key, or `None` if the key is not blocked.

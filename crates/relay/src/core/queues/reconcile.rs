@@ -17,11 +17,11 @@
 
 use std::collections::{HashSet, VecDeque};
 
+use pgoutbox_outbox::Place;
 use tokio::time::Instant;
 
 use super::retries::RetryKind;
 use super::{Cause, GroupId, HeldEvent, KeyState, QueueId, Queues};
-use crate::outbox::Place;
 
 /// The store's summary of the parked events of one key.
 #[derive(Debug)]

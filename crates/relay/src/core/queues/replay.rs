@@ -7,7 +7,7 @@
 
 use std::collections::HashSet;
 
-use crate::outbox::{Place, Position};
+use pgoutbox_outbox::{Place, Position};
 
 #[derive(Debug, Default)]
 pub struct Replay {

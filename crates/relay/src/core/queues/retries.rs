@@ -15,12 +15,12 @@
 use std::collections::HashMap;
 
 use foldhash::fast::FixedState;
+use pgoutbox_outbox::Place;
 use tokio::time::Instant;
 
 use super::{BlockedKey, Cause, GroupId, HeldEvent, KeyBackoff, KeyState, QueueId, Queues};
-use crate::outbox::Place;
-use crate::relay::core::unsettled::Origin;
-use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState};
+use crate::core::unsettled::Origin;
+use crate::parked::{ParkedEvent, ParkedPage, ParkedState};
 
 /// A page is *finished* once all its events have an outcome, so that its key only waits for the
 /// removal. Finished pages make the removal urgent in this ratio to the running retries: 160

@@ -17,14 +17,14 @@ use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::sabotage::{self, Fault};
 use tokio::time::Instant;
 
 use super::capacity::PagePlan;
 use super::retries::{RetryKind, StoredPage};
 use super::{Cause, GroupId, HeldEvent, KeyState, QueueId, Queues, RetryId};
-use crate::outbox::Place;
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::core::retry_limit::RetryLimiter;
+use crate::core::retry_limit::RetryLimiter;
 
 /// The most events of one load. The store runs one job at a time, so a larger load would delay the
 /// deletion of delivered pages. A key cannot continue until its delivered page is deleted.

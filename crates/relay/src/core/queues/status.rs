@@ -5,20 +5,20 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_primitives::advice::{CHECK, PARKED_LIST};
+use pgoutbox_primitives::failure::{Failure, FailureClass};
+use pgoutbox_routing::{Destination, SinkIndex};
 use tokio::time::Instant;
 
 use super::groups::FailureGroup;
 use super::retries::{KeyRetry, RetryKind};
 use super::table_holds::TableHold;
 use super::{Cause, GroupId, HeldEvent, Queues};
-use crate::primitives::advice::{CHECK, PARKED_LIST};
-use crate::primitives::failure::{Failure, FailureClass};
-use crate::relay::parked::{ParkedState, grouping_code, may_skip, outlasts_outage};
-use crate::relay::status::state::{
+use crate::parked::{ParkedState, grouping_code, may_skip, outlasts_outage};
+use crate::status::state::{
     BlockedDestination, Clause, ObstacleStatus, ParkedStatus, ReportedFailure, join_fixes,
     show_or_skip_fix,
 };
-use crate::routing::{Destination, SinkIndex};
 
 /// The most entries in each of the status's lists of groups and destinations.
 const MAX_LISTED: usize = 100;
@@ -416,13 +416,14 @@ fn restore_store_access_fix() -> String {
 mod tests {
     use std::time::Duration;
 
+    use pgoutbox_outbox::{INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
+    use pgoutbox_primitives::timestamp::Timestamp;
+    use pgoutbox_routing::{TABLE_GAP_CODE, UNMATCHED_CODE};
+
     use super::*;
-    use crate::outbox::{INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE};
-    use crate::primitives::timestamp::Timestamp;
-    use crate::relay::core::queues::QueueId;
-    use crate::relay::core::queues::fixture::{ParkedKey, held_event};
-    use crate::relay::parked::{ParkedTotals, Refusal};
-    use crate::routing::{TABLE_GAP_CODE, UNMATCHED_CODE};
+    use crate::core::queues::QueueId;
+    use crate::core::queues::fixture::{ParkedKey, held_event};
+    use crate::parked::{ParkedTotals, Refusal};
 
     /// Checks on the catch-up and on pending store jobs, as every tick does, and returns the status
     /// while every broker is up.

@@ -1,12 +1,13 @@
 //! Remembers why each held table waits. Tables with the same error code share a failure group,
 //! whose cause names only one of them. Only the status uses these records.
 
+use pgoutbox_outbox::{INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, Shape};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_routing::TABLE_GAP_CODE;
+
 use super::groups::holds_whole_table;
 use super::{QueueId, Queues};
-use crate::outbox::{INCOMPLETE_ROW_CODE, MISSING_COLUMN_CODE, Shape};
-use crate::primitives::failure::Failure;
-use crate::relay::parked::qualified_name;
-use crate::routing::TABLE_GAP_CODE;
+use crate::parked::qualified_name;
 
 /// A table whose events wait under its table-wide key, because of a column hold or a gap.
 #[derive(Debug)]

@@ -12,14 +12,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::sabotage;
 use tokio::time::Instant;
 
 use super::catch_up_limit::CatchUpLimit;
 use super::{BlockedKey, Cause, HeldEvent, HeldEvents, KeyState, QueueId, Queues};
-use crate::outbox::Place;
-use crate::primitives::failure::Failure;
-use crate::primitives::sabotage;
-use crate::relay::parked::{ParkedState, ParkedTotals};
+use crate::parked::{ParkedState, ParkedTotals};
 
 /// Most failures end within this time, so an event is held for this long before it is written.
 const PARKING_DELAY: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 //! One list serves many batches of keys, so most keys are watched long after their rows were
 //! listed. The log has the events that they received in between.
 
-use crate::relay::resend::NotedEvent;
+use crate::resend::NotedEvent;
 
 /// The limit on the logged events, which bounds the memory of a slow resend.
 const MAX_LOGGED_EVENTS: usize = 50_000;
@@ -36,11 +36,11 @@ impl LiveLog {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_outbox::Transaction;
     use tokio::time::Instant;
 
     use super::super::ResendWatch;
     use super::*;
-    use crate::outbox::Transaction;
 
     fn deliver(watch: &mut ResendWatch, key: u64, id: &str) {
         watch.note_id(Some(key), id.as_bytes(), &Transaction::default());

@@ -6,10 +6,10 @@
 use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::FixedState;
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_routing::Destination;
 
-use crate::primitives::sabotage::{self, Fault};
-use crate::relay::resend::{ResendOutcome, ResendTicket, ResendUpdate, ResendUpdateSender};
-use crate::routing::Destination;
+use crate::resend::{ResendOutcome, ResendTicket, ResendUpdate, ResendUpdateSender};
 
 /// The most live acks that are reported for a watched key between two outcomes of its resent
 /// events. In that time, each destination is reported only once, which normally keeps the updates

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::tests::outage_of;
 use super::{Fitness, FitnessTracker, Observation};
-use crate::relay::instances::{InstanceEntry, InstanceState};
-use crate::relay::ownership::Ownership;
+use crate::instances::{InstanceEntry, InstanceState};
+use crate::ownership::Ownership;
 
 const INSTANCES: usize = 3;
 const SINKS: u8 = 2;

@@ -1,6 +1,6 @@
 use super::*;
-use crate::relay::instances::InstanceState;
-use crate::relay::status::state::State;
+use crate::instances::InstanceState;
+use crate::status::state::State;
 
 const CONFIG: &str = "same";
 const SECOND: Duration = Duration::from_secs(1);

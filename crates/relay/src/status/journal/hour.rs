@@ -6,9 +6,8 @@
 
 use std::collections::VecDeque;
 
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::Serialize;
-
-use crate::primitives::timestamp::Timestamp;
 
 const MAX_POINTS: usize = 240;
 const MAX_AGE_SECONDS: f64 = 3600.0;

@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
+use pgoutbox_outbox::{OutboxEvent, Role};
+use pgoutbox_primitives::timestamp::Timestamp;
 use serde::Serialize;
 
 use super::push_bounded;
-use crate::outbox::{OutboxEvent, Role};
-use crate::primitives::timestamp::Timestamp;
 
 /// How many of the latest events one sample keeps.
 const MAX_SAMPLED_EVENTS: usize = 200;

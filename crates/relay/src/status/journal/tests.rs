@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
+use pgoutbox_config::Config;
+use pgoutbox_outbox::{Column, RoleSource, Shape, Tuple, Value};
+
 use super::*;
-use crate::config::Config;
-use crate::outbox::{Column, RoleSource, Shape, Tuple, Value};
 
 const TEXT_OID: u32 = 25;
 

@@ -6,9 +6,8 @@
 
 use std::fmt;
 
+use pgoutbox_primitives::unit::{show_bytes, show_seconds};
 use serde::{Deserialize, Serialize};
-
-use crate::primitives::unit::{show_bytes, show_seconds};
 
 const CATCH_UP_CONDITION: &str = "the slot catches up only if they all fit into parking";
 const LOST_SLOT_OUTLOOK: &str = "the WAL grows, and if the slot is lost, the events can be \

@@ -4,10 +4,10 @@
 //! destination, parks events, holds back the confirmed position and may block the relay. Each part
 //! has a [`ReportedFailure`] with the same [`ReportedOrigin`].
 
+use pgoutbox_primitives::failure::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::primitives::failure::Failure;
-use crate::relay::parked::grouping_code;
+use crate::parked::grouping_code;
 
 /// What has failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

@@ -3,10 +3,11 @@
 //! Each routing key is a destination of its own, because a new binding may release only some of
 //! them. To an operator, a missing exchange or binding is still one problem.
 
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::Destination;
+use pgoutbox_sink::NO_ROUTE;
+
 use super::ObstacleStatus;
-use crate::primitives::timestamp::Timestamp;
-use crate::routing::Destination;
-use crate::sink::NO_ROUTE;
 
 /// The most routing keys that a text names.
 const MAX_NAMED_ROUTING_KEYS: usize = 5;

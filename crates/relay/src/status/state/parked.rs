@@ -4,13 +4,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use pgoutbox_primitives::advice::{PARKED_SHOW, PARKED_SKIP};
+use pgoutbox_primitives::metrics::FailureCount;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::counted;
 use serde::{Deserialize, Serialize};
 
 use super::ReportedFailure;
-use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
-use crate::primitives::metrics::FailureCount;
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::counted;
 
 /// The events that wait, in the table or in memory, because a destination does not accept them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -20,7 +20,7 @@ pub struct ParkedStatus {
     pub events: u64,
     /// How many of `events` are loaded for a retry, and so are in the window too.
     pub retrying: u64,
-    /// The number of [dead](crate::relay::parked::ParkedState::Dead) events in the table, which
+    /// The number of [dead](crate::parked::ParkedState::Dead) events in the table, which
     /// count towards its limits too.
     #[serde(rename = "settled")]
     pub dead: u64,

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::compile;
-use crate::schema::json::tape::{Content, Tape, TapeValue};
+use crate::json::tape::{Content, Tape, TapeValue};
 
 /// Numbers around the limits of exact doubles and of 64-bit integers, and the other literals.
 const LITERALS: &str = "null true false 0 -0 0.0 -0.0 1e-400 1 1.0 1e0 10E-1 -1 -1.0 2 0.5 19.99 \

@@ -4,24 +4,24 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use pgoutbox_config::{AlertMetric, Bound, FleetMember};
+use pgoutbox_postgres::monitor::{SlotReport, SlotStatistics};
+use pgoutbox_postgres_store::TableGap;
+use pgoutbox_relay::ownership::Ownership;
+use pgoutbox_relay::status::state::{RelayStatus, SinkStatus, State};
+use pgoutbox_report::lag::LagReport;
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::{AlertMetric, Bound, FleetMember};
-use crate::postgres::monitor::{SlotReport, SlotStatistics};
-use crate::postgres::store::TableGap;
-use crate::relay::ownership::Ownership;
-use crate::relay::status::state::{RelayStatus, SinkStatus, State};
-use crate::report::lag::LagReport;
 
-pub(in crate::service::alert) fn config() -> Config {
+pub(in crate::alert) fn config() -> Config {
     let text =
         "{name: orders, source: {postgres: {url: postgres://localhost/shop, slot: orders_slot}}}";
     Config::parse(text, /* file */ None, /* env */ &|_| None).unwrap()
 }
 
 /// Returns a firing alert with this name, and with arbitrary other fields.
-pub(in crate::service::alert) fn firing_alert(name: &str) -> Alert {
+pub(in crate::alert) fn firing_alert(name: &str) -> Alert {
     Alert {
         name: name.to_owned(),
         severity: Severity::Warning,

@@ -7,15 +7,15 @@ use futures_util::future::join_all;
 use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{HeaderMap, Method, Response, StatusCode};
+use pgoutbox_net::http_client::LoopbackClient;
+use pgoutbox_primitives::failure::Failure;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::net::http_client::LoopbackClient;
-use crate::primitives::failure::Failure;
-use crate::service::fleet_status::MemberView;
-use crate::service::http::CONNECTION_TIMEOUT;
-use crate::service::http::operator::RequestError;
-use crate::service::status::StatusSnapshot;
+use crate::fleet_status::MemberView;
+use crate::http::CONNECTION_TIMEOUT;
+use crate::http::operator::RequestError;
+use crate::status::StatusSnapshot;
 
 /// How long a relay has for a page that it serves from memory. Unit tests have no frozen relay, and
 /// must pass on a slow host.

@@ -8,16 +8,16 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Response, StatusCode};
+use pgoutbox_config::{FLEET_FILE, Secret};
+use pgoutbox_primitives::failure::Failure;
 use serde_json::json;
 use tokio::sync::oneshot;
 
 use super::{FleetEndpoint, unknown_relay};
-use crate::config::{FLEET_FILE, Secret};
-use crate::primitives::failure::Failure;
-use crate::service::fleet_status::{FleetRequest, MemberState, MemberView};
-use crate::service::http::operator::{RequestError, json_response};
-use crate::service::http::{bearer_token, demand_token, method_not_allowed};
-use crate::service::status::ReloadAccepted;
+use crate::fleet_status::{FleetRequest, MemberState, MemberView};
+use crate::http::operator::{RequestError, json_response};
+use crate::http::{bearer_token, demand_token, method_not_allowed};
+use crate::status::ReloadAccepted;
 
 pub(super) async fn reload(
     head: &Parts,

@@ -6,13 +6,13 @@ use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
+use pgoutbox_net::http_client::encode_url_component;
+use pgoutbox_primitives::failure::Failure;
 
 use super::FleetEndpoint;
-use crate::net::http_client::encode_url_component;
-use crate::primitives::failure::Failure;
-use crate::service::fleet_status::MemberView;
-use crate::service::http::operator::{RequestError, read_body};
-use crate::service::http::{MAX_CONNECTIONS, TEXT, bearer_token, response};
+use crate::fleet_status::MemberView;
+use crate::http::operator::{RequestError, read_body};
+use crate::http::{MAX_CONNECTIONS, TEXT, bearer_token, response};
 
 /// A forwarded request can wait for a frozen relay, or for a body that never arrives. Such requests
 /// must leave connections free for the health probes.

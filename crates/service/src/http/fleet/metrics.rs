@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use pgoutbox_primitives::metrics::{new_registry, register};
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, TextEncoder};
 
 use super::children::ChildEndpoints;
-use crate::primitives::metrics::{new_registry, register};
-use crate::service::fleet_status::{FleetView, MemberView};
+use crate::fleet_status::{FleetView, MemberView};
 
 /// The lines of one metric family in Prometheus' text format.
 #[derive(Default)]

@@ -5,11 +5,12 @@
 //! other instance delivers for it. At least one relay must reach its database, because otherwise
 //! the fault is probably this host's.
 
+use pgoutbox_primitives::terminal::escape;
+use pgoutbox_relay::status::state::State;
+
 use super::children::{ChildEndpoints, parse_status};
-use crate::primitives::terminal::escape;
-use crate::relay::status::state::State;
-use crate::service::fleet_status::{MemberState, MemberView};
-use crate::service::status::{Section, StatusSnapshot};
+use crate::fleet_status::{MemberState, MemberView};
+use crate::status::{Section, StatusSnapshot};
 
 /// What one relay means for a rollout.
 #[derive(Debug, PartialEq, Eq)]

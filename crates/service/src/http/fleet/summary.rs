@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use pgoutbox_config::Severity;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::children::{ChildEndpoints, parse_status};
-use crate::config::Severity;
-use crate::service::fleet_status::{
+use crate::fleet_status::{
     FleetProblem, FleetStatus, FleetView, MemberState, MemberStatus, MemberView,
 };
-use crate::service::status::{Section, StatusSnapshot};
+use crate::status::{Section, StatusSnapshot};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -205,8 +205,9 @@ fn member_status(
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_relay::status::state::{SinkStatus, State};
+
     use super::*;
-    use crate::relay::status::state::{SinkStatus, State};
 
     #[test]
     fn the_rate_is_known_only_from_two_rising_counts_of_an_active_relay() {

@@ -3,17 +3,17 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use pgoutbox_config::{FleetConfig, Secret, Severity};
+use pgoutbox_relay::status::state::{RelayStatus, State};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
 use super::*;
-use crate::config::{FleetConfig, Secret, Severity};
-use crate::relay::status::state::{RelayStatus, State};
-use crate::service::fleet_status::{FleetProblem, FleetRequest, MemberState, ScanStatus};
-use crate::service::http::{HttpServer, bind};
-use crate::service::status::Status;
+use crate::fleet_status::{FleetProblem, FleetRequest, MemberState, ScanStatus};
+use crate::http::{HttpServer, bind};
+use crate::status::Status;
 
 const FLEET_TOKEN: &str = "token-of-the-directory";
 

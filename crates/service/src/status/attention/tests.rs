@@ -1,15 +1,15 @@
 //! Tests that every view states each error and each fix exactly once, however they are worded.
 
+use pgoutbox_config::AlertMetric;
+use pgoutbox_relay::ownership::Ownership;
+use pgoutbox_relay::status::state::{
+    BlockedDestination, Clause, LastError, OldestUnsettledEvent, SinkStatus, State,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::config::AlertMetric;
-use crate::relay::ownership::Ownership;
-use crate::relay::status::state::{
-    BlockedDestination, Clause, LastError, OldestUnsettledEvent, SinkStatus, State,
-};
-use crate::service::status::{History, Moment, short_status_lines, status_lines};
+use crate::status::{History, Moment, short_status_lines, status_lines};
 
 const SINK: &str = "events";
 
@@ -68,7 +68,7 @@ fn a_missing_binding_is_one_entry_for_each_exchange() {
         add_obstacle(&mut status, &destination, &error, &format!("bind `{exchange}`"));
     }
     for obstacle in &mut status.relay.parked.obstacles {
-        obstacle.code = crate::sink::NO_ROUTE.to_owned();
+        obstacle.code = pgoutbox_sink::NO_ROUTE.to_owned();
     }
 
     assert_stated_once(&status, &["`orders` is unbound", "bind `orders`", "bind `refunds`"]);

@@ -1,10 +1,10 @@
 //! Describes how an alert relates to the problems that can cause it. Each alert metric has one
 //! [`Relation`].
 //!
-//! The causes are kinds of [`Problem`](crate::service::status::Problem), such as an unreachable
+//! The causes are kinds of [`Problem`](crate::status::Problem), such as an unreachable
 //! sink.
 
-use crate::service::status::ProblemKind as Kind;
+use crate::status::ProblemKind as Kind;
 
 /// The effect that most alerts have.
 pub(super) const EVENTS_DELAYED: &str = "events are delayed";

@@ -7,21 +7,20 @@
 //! ([`parked_without_pauses`]). Rules on disk space and the parking limits count them, because a
 //! pause does not make those harmless. A *handover* here is a takeover by another instance.
 
+use pgoutbox_primitives::metrics::FailureCount;
+use pgoutbox_primitives::sabotage;
+use pgoutbox_primitives::unit::{counted, show_bytes};
+use pgoutbox_relay::status::state::{Clause, MergedObstacle, ParkedStatus, ReportedFailure, State};
+
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::slot::SLOT_WAL_STATUS;
 use super::{Gauge, MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
-use crate::primitives::metrics::FailureCount;
-use crate::primitives::sabotage;
-use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::status::state::{Clause, MergedObstacle, ParkedStatus, ReportedFailure, State};
-use crate::service::status::explanation::MAX_LISTED_ITEMS;
-use crate::service::status::explanation::RAISE_PARKING_LIMITS;
-use crate::service::status::pauses::{
+use crate::status::explanation::MAX_LISTED_ITEMS;
+use crate::status::explanation::RAISE_PARKING_LIMITS;
+use crate::status::pauses::{
     oldest_indefinite_pause, parked_without_pauses, unpaused_events, unpaused_sinks,
 };
-use crate::service::status::{
-    Explanation, ProblemKind as Kind, Readings, oldest_unsettled_seconds,
-};
+use crate::status::{Explanation, ProblemKind as Kind, Readings, oldest_unsettled_seconds};
 
 /// How long an instance must be a standby before it assumes that another instance has taken over. A
 /// shorter time proves nothing: after a lost connection, the instance's own previous walsender can

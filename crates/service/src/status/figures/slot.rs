@@ -5,16 +5,18 @@
 //! advises setting `max_slot_wal_keep_size`, and `retain_more_wal` advises raising it.
 //! `relay.stream_name()` names the slot for a message.
 
+use pgoutbox_config::WAL_STATUSES;
+use pgoutbox_postgres::monitor::{SlotReport, SlotStatistics, disable_idle_timeout};
+use pgoutbox_postgres::preflight::danger::{limit_wal, retain_more_wal};
+use pgoutbox_postgres_client::RenderRemedy as _;
+use pgoutbox_primitives::advice::CHECK;
+use pgoutbox_primitives::unit::show_bytes;
+use pgoutbox_relay::status::state::{BudgetState, Clause, ReportedFailure, ReportedOrigin};
+use pgoutbox_report::finding::Remedy;
+
 use super::relation::{LatentCauses, Relation};
 use super::{Gauge, MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
-use crate::config::WAL_STATUSES;
-use crate::postgres::monitor::{SlotReport, SlotStatistics, disable_idle_timeout};
-use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
-use crate::primitives::advice::CHECK;
-use crate::primitives::unit::show_bytes;
-use crate::relay::status::state::{BudgetState, Clause, ReportedFailure, ReportedOrigin};
-use crate::report::finding::Remedy;
-use crate::service::status::{Explanation, ProblemKind as Kind, Readings, confirmed_lag};
+use crate::status::{Explanation, ProblemKind as Kind, Readings, confirmed_lag};
 
 pub(super) const SLOT_CONFIRMED_LAG_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(confirmed_lag(&readings.relay, &readings.monitor)? as f64),

@@ -1,13 +1,14 @@
 //! Defines the alert metrics of the outbox and schedule tables: their backlog, gaps and audit.
 
+use pgoutbox_postgres_jobs::schedule::ScheduleStatus;
+use pgoutbox_primitives::advice::{AUDIT, CHECK};
+use pgoutbox_relay::status::state::ReportedFailure;
+
 use super::relation::{EVENTS_DELAYED, Relation};
 use super::relay::zero_after_handover;
 use super::{Gauge, MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
-use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::primitives::advice::{AUDIT, CHECK};
-use crate::relay::status::state::ReportedFailure;
-use crate::service::status::held_tables::held_tables;
-use crate::service::status::{Explanation, ProblemKind as Kind, RankedGaps, Readings};
+use crate::status::held_tables::held_tables;
+use crate::status::{Explanation, ProblemKind as Kind, RankedGaps, Readings};
 
 /// Counts the unprocessed rows of a polling relay.
 pub(super) const UNSENT_EVENTS: MetricDefinition = MetricDefinition {

@@ -5,26 +5,27 @@
 //!
 //! A metric that answers a question, such as `RelayActive`, is 1 or 0.
 
-use super::super::readings::{History, Moment};
-use super::*;
-use crate::config::AlertRule;
-use crate::postgres::client::{HostingPlatform, ManagedServer};
-use crate::postgres::monitor::{
+use pgoutbox_config::AlertRule;
+use pgoutbox_postgres::monitor::{
     HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Walsender,
 };
-use crate::postgres::store::TableGap;
-use crate::postgres::store::receipts::ReceiptStatus;
-use crate::primitives::advice::CHECK;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::metrics::FailureCount;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::ownership::Ownership;
-use crate::relay::status::state::{
+use pgoutbox_postgres_client::{HostingPlatform, ManagedServer};
+use pgoutbox_postgres_store::TableGap;
+use pgoutbox_postgres_store::receipts::ReceiptStatus;
+use pgoutbox_primitives::advice::CHECK;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::metrics::FailureCount;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::ownership::Ownership;
+use pgoutbox_relay::status::state::{
     BlockedDestination, Clause, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
     ReportedFailure, SinkStatus,
 };
-use crate::report::lag::{LagReport, UnreadStatus};
-use crate::service::status::{ProblemTracker, StatusSnapshot};
+use pgoutbox_report::lag::{LagReport, UnreadStatus};
+
+use super::super::readings::{History, Moment};
+use super::*;
+use crate::status::{ProblemTracker, StatusSnapshot};
 
 const NO_FAILURES: Vec<FailureCount> = Vec::new();
 
@@ -737,7 +738,7 @@ fn every_metric_has_a_specific_explanation() {
     // Build a status in which as much as possible is wrong at once.
     let mut slot = report_with_open_transaction();
     // Shard 1 of two shards is not running, and a reshard to three is unfinished.
-    let shards = crate::postgres::store::shards::members::SetStatus {
+    let shards = pgoutbox_postgres_store::shards::members::SetStatus {
         of: 2,
         inactive: vec![1],
         resharding_to: Some(3),

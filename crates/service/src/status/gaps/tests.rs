@@ -1,15 +1,15 @@
 //! Tests how gaps appear in the status lines, the web UI's headline and the gauges, and that a
 //! relay with a gap is not reported as "caught up".
 
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{PublicationGap, RelayStatus, ReportedFailure, State};
+use pgoutbox_report::lag::LagReport;
 use tokio::sync::watch;
 
 use super::*;
-use crate::postgres::monitor::SlotReport;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{PublicationGap, RelayStatus, ReportedFailure, State};
-use crate::report::lag::LagReport;
-use crate::service::status::{Headline, Status, StatusSnapshot, Tone, status_lines};
+use crate::status::{Headline, Status, StatusSnapshot, Tone, status_lines};
 
 const RECOVER: &str = "`pgoutbox recover`";
 

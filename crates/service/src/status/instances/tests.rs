@@ -1,10 +1,11 @@
 //! Tests what the status of one instance says about the others. The helper `diagnosed` fills in a
 //! status's `problems` and `attention`.
 
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{ObstacleStatus, RelayStatus, ReportedFailure};
+
 use super::*;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{ObstacleStatus, RelayStatus, ReportedFailure};
-use crate::service::status::{Headline, ProblemKind, Tone, short_status_lines, status_lines};
+use crate::status::{Headline, ProblemKind, Tone, short_status_lines, status_lines};
 
 fn instance(name: &str, is_this: bool, is_active: bool) -> InstanceStatus {
     let name = name.to_owned();

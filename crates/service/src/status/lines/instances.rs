@@ -1,9 +1,10 @@
 //! Builds the lines of `pgoutbox status` about the relay's other instances.
 
-use crate::primitives::advice::PARKED_LIST;
-use crate::primitives::unit::counted;
-use crate::relay::status::state::ParkedStatus;
-use crate::service::status::{ActiveStatus, StatusLine, StatusSnapshot};
+use pgoutbox_primitives::advice::PARKED_LIST;
+use pgoutbox_primitives::unit::counted;
+use pgoutbox_relay::status::state::ParkedStatus;
+
+use crate::status::{ActiveStatus, StatusLine, StatusSnapshot};
 
 /// Returns a line about the active instance if this one stands by or knows of one, and one line per
 /// instance if there are several. The status of a release that lists no instances gives no lines.

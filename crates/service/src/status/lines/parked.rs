@@ -1,12 +1,13 @@
 //! Builds those `waiting` lines of `pgoutbox status` that state no failure. The others come from
-//! the list of [what needs attention](crate::service::status::Attention).
+//! the list of [what needs attention](crate::status::Attention).
 
-use crate::primitives::advice::PARKED_LIST;
-use crate::primitives::unit::show_bytes;
-use crate::relay::status::state::{MergedObstacle, ObstacleStatus, ParkedStatus, RelayStatus};
-use crate::service::status::attention::MAX_LISTED_OBSTACLES;
-use crate::service::status::explanation::RAISE_PARKING_LIMITS;
-use crate::service::status::{StatusLine, StatusSnapshot, Tone};
+use pgoutbox_primitives::advice::PARKED_LIST;
+use pgoutbox_primitives::unit::show_bytes;
+use pgoutbox_relay::status::state::{MergedObstacle, ObstacleStatus, ParkedStatus, RelayStatus};
+
+use crate::status::attention::MAX_LISTED_OBSTACLES;
+use crate::status::explanation::RAISE_PARKING_LIMITS;
+use crate::status::{StatusLine, StatusSnapshot, Tone};
 
 /// The parking limits are shown once this fraction of either is used.
 const MIN_SHOWN_FILL_RATIO: f64 = 0.5;

@@ -3,14 +3,15 @@
 //!
 //! It omits a warning of the full view only if another line reports the same condition.
 
+use pgoutbox_primitives::unit::{counted, show_seconds};
+use pgoutbox_relay::status::state::{RelayStatus, ReportedOrigin, State};
+
 use super::{
     alerts_line, blank_repeated_labels, consequence_lines, describe_caught_up, entry_lines,
     event_rates_line, held_by_line, omitted_line, opening_lines, parked, resend_line, sink_lines,
     slot,
 };
-use crate::primitives::unit::{counted, show_seconds};
-use crate::relay::status::state::{RelayStatus, ReportedOrigin, State};
-use crate::service::status::{Attention, ProblemKind, Section, StatusLine, StatusSnapshot, Tone};
+use crate::status::{Attention, ProblemKind, Section, StatusLine, StatusSnapshot, Tone};
 
 /// Returns the short view of one relay. Rates need `previous`, an earlier status.
 pub fn short_status_lines(

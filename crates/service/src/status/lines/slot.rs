@@ -3,14 +3,15 @@
 //!
 //! Most values come from the monitor.
 
+use pgoutbox_postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};
+use pgoutbox_postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
+use pgoutbox_primitives::advice::RECOVER;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::unit::{counted, show_bytes, show_seconds};
+use pgoutbox_relay::status::state::{BudgetState, State};
+
 use super::{is_config_warning, show_or_unknown};
-use crate::postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};
-use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
-use crate::primitives::advice::RECOVER;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::unit::{counted, show_bytes, show_seconds};
-use crate::relay::status::state::{BudgetState, State};
-use crate::service::status::{PgoutputStatus, Section, StatusLine, StatusSnapshot, Tone};
+use crate::status::{PgoutputStatus, Section, StatusLine, StatusSnapshot, Tone};
 
 /// If a limit will be reached within this time, an operator must act immediately.
 const CRITICAL_SECONDS_LEFT: f64 = 3600.0;

@@ -5,19 +5,19 @@ mod short;
 
 use std::collections::BTreeMap;
 
+use pgoutbox_postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_relay::status::state::{
+    BlockedDestination, Clause, LastError, ObstacleStatus, OldestUnsettledEvent, ParkedStatus,
+    RelayStatus, ReportedFailure, ReportedOrigin, SinkStatus, State,
+};
+use pgoutbox_report::lag::LagReport;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::*;
-use crate::postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::status::state::{
-    BlockedDestination, Clause, LastError, ObstacleStatus, OldestUnsettledEvent, ParkedStatus,
-    RelayStatus, ReportedFailure, ReportedOrigin, SinkStatus, State,
-};
-use crate::report::lag::LagReport;
-use crate::service::status::{AlertStatus, Explanation};
+use crate::status::{AlertStatus, Explanation};
 
 const MIB: f64 = 1_048_576.0;
 

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
+use pgoutbox_config::{AlertMetric as M, Severity};
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_relay::status::state::State;
 use serde_json::json;
 
 use super::*;
-use crate::config::{AlertMetric as M, Severity};
-use crate::postgres::monitor::SlotReport;
-use crate::primitives::lsn::Lsn;
-use crate::relay::status::state::State;
-use crate::service::status::{
-    History, Moment, ProblemKind, ProblemTracker, Readings, StatusSnapshot,
-};
+use crate::status::{History, Moment, ProblemKind, ProblemTracker, Readings, StatusSnapshot};
 
 /// Returns a relay with two sinks, of which `billing` is paused and unreachable. Its 90 parked
 /// events nearly reach the parking limit of 100.

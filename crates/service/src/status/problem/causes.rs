@@ -4,28 +4,30 @@
 //!
 //! `Problem::new` takes a kind, a severity, a cause and an effect.
 
-use super::{Problem, ProblemKind as Kind, latent};
-use crate::config::Severity::{Critical, Info, Warning};
-use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::monitor::{ColumnReport, SlotReport, SlotStatistics};
-use crate::postgres::store::receipts::ReceiptStatus;
-use crate::postgres::store::shards::members::SetStatus;
-use crate::primitives::advice::{
+use pgoutbox_config::Severity::{Critical, Info, Warning};
+use pgoutbox_postgres::monitor::{ColumnReport, SlotReport, SlotStatistics};
+use pgoutbox_postgres_client::RenderRemedy as _;
+use pgoutbox_postgres_jobs::schedule::ScheduleStatus;
+use pgoutbox_postgres_store::receipts::ReceiptStatus;
+use pgoutbox_postgres_store::shards::members::SetStatus;
+use pgoutbox_primitives::advice::{
     ALERTS_TEST, CHECK, CLEAN, PARKED_LIST, PARKED_RETRY, PARKED_SKIP, RELOAD, RESUME,
 };
-use crate::primitives::metrics::{UpkeepFailure, UpkeepJob};
-use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_bytes, show_seconds};
-use crate::relay::pause::PausedSink;
-use crate::relay::status::state::{
+use pgoutbox_primitives::metrics::{UpkeepFailure, UpkeepJob};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_primitives::unit::{counted, show_bytes, show_seconds};
+use pgoutbox_relay::pause::PausedSink;
+use pgoutbox_relay::status::state::{
     MergedObstacle, ObstacleStatus, ParkedStatus, RelayStatus, ReportedFailure, ReportedOrigin,
     SinkStatus, State, StatedFailures, describe_unbound_keys, join_fixes,
 };
-use crate::report::lag::UnreadStatus;
-use crate::service::status::held_tables::{HeldTable, held_tables};
-use crate::service::status::pauses::{is_total_outage, unpaused_sinks};
-use crate::service::status::reload::ReloadStatus;
-use crate::service::status::{FailingReceiver, RankedGaps, StatusSnapshot};
+use pgoutbox_report::lag::UnreadStatus;
+
+use super::{Problem, ProblemKind as Kind, latent};
+use crate::status::held_tables::{HeldTable, held_tables};
+use crate::status::pauses::{is_total_outage, unpaused_sinks};
+use crate::status::reload::ReloadStatus;
+use crate::status::{FailingReceiver, RankedGaps, StatusSnapshot};
 
 const EFFECT_DELIVERY_STOPPED: &str = "no events are delivered; they wait in the database";
 const EFFECT_KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";

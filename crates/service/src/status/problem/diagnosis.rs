@@ -6,14 +6,15 @@
 //! Each alert metric has a [`Relation`], which lists the kinds of problem that can cause it, and
 //! its latent causes.
 
+use pgoutbox_config::{AlertMetric as M, Severity};
+use pgoutbox_postgres::monitor::SlotReport;
+use pgoutbox_relay::status::state::{BudgetState, RelayStatus, SinkStatus};
+
 use super::{Problem, ProblemKind as Kind, causes, latent};
-use crate::config::{AlertMetric as M, Severity};
-use crate::postgres::monitor::SlotReport;
-use crate::relay::status::state::{BudgetState, RelayStatus, SinkStatus};
-use crate::service::status::AlertStatus;
-use crate::service::status::figures::{LatentCauses, MetricDefinition, Relation};
-use crate::service::status::pauses::{oldest_indefinite_pause, unpaused_sinks};
-use crate::service::status::reload::ReloadStatus;
+use crate::status::AlertStatus;
+use crate::status::figures::{LatentCauses, MetricDefinition, Relation};
+use crate::status::pauses::{oldest_indefinite_pause, unpaused_sinks};
+use crate::status::reload::ReloadStatus;
 
 /// The problems that a relay and its monitor show at one moment.
 pub struct Diagnosis<'a> {

@@ -1,15 +1,17 @@
-//! Describes the [latent causes](crate::service::status::figures::LatentCauses) of alerts, such as
+//! Describes the [latent causes](crate::status::figures::LatentCauses) of alerts, such as
 //! an open transaction. The diagnosis of an alert reports them as problems only if they explain
 //! that alert.
 
+use pgoutbox_config::Severity::Warning;
+use pgoutbox_postgres::monitor::{HoldingTransaction, SlotReport, WalHolder};
+use pgoutbox_postgres::preflight::danger::stop_waiting_for_standby;
+use pgoutbox_postgres_client::RenderRemedy as _;
+use pgoutbox_postgres_replication::quote::literal;
+use pgoutbox_primitives::unit::show_seconds;
+use pgoutbox_relay::status::state::SinkStatus;
+use pgoutbox_routing::Destination;
+
 use super::{Problem, ProblemKind as Kind};
-use crate::config::Severity::Warning;
-use crate::postgres::monitor::{HoldingTransaction, SlotReport, WalHolder};
-use crate::postgres::preflight::danger::stop_waiting_for_standby;
-use crate::postgres::replication::quote::literal;
-use crate::primitives::unit::show_seconds;
-use crate::relay::status::state::SinkStatus;
-use crate::routing::Destination;
 
 /// The wait event of a walsender that waits for a standby in `synchronized_standby_slots`.
 const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";

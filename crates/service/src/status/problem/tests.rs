@@ -5,12 +5,12 @@
 //! severity. An alert without such a problem becomes one itself, of the kind `Alert`. Each alert
 //! here is named after its metric.
 
+use pgoutbox_primitives::metrics::{UpkeepFailure, UpkeepJob};
+use pgoutbox_relay::status::state::{Clause, ObstacleStatus, State};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::primitives::metrics::{UpkeepFailure, UpkeepJob};
-use crate::relay::status::state::{Clause, ObstacleStatus, State};
-use crate::service::status::{AlertStatus, Explanation};
+use crate::status::{AlertStatus, Explanation};
 
 const NO_ALERTS: &[(&str, &str)] = &[];
 

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use pgoutbox_config::StreamKey;
+use pgoutbox_primitives::failure::Failure;
+
 use super::member::{FileRefusal, PlannedMember, Revision};
 use super::scans::RelayFiles;
-use crate::config::StreamKey;
-use crate::primitives::failure::Failure;
 
 pub(super) struct AdmittedFile<T> {
     pub(super) revision: Revision<T>,

@@ -6,11 +6,11 @@
 use std::mem;
 use std::time::Duration;
 
+use pgoutbox_config::StreamKey;
+use pgoutbox_primitives::backoff::BackoffPolicy;
 use tokio::time::Instant;
 
-use crate::config::StreamKey;
-use crate::primitives::backoff::BackoffPolicy;
-use crate::service::fleet_status::MemberState;
+use crate::fleet_status::MemberState;
 
 const RESTART_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(60) };

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
 use tokio::time::Instant;
 
 use super::member::Revision;
-use crate::primitives::failure::Failure;
-use crate::service::fleet_status::FleetProblem;
+use crate::fleet_status::FleetProblem;
 
 /// The time between two scans with `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);

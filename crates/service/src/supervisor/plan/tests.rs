@@ -1,8 +1,9 @@
 //! Tests the plan's decisions, one situation at a time.
 
+use pgoutbox_config::Severity;
+
 use super::*;
-use crate::config::Severity;
-use crate::service::fleet_status::MemberState;
+use crate::fleet_status::MemberState;
 
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 

@@ -8,18 +8,16 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgoutbox_sink::SinkUpdate;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
-use crate::sink::SinkUpdate;
-use crate::sink::kafka::admin::{Replicas, TopicLookup};
-use crate::sink::kafka::error::ErrorContext;
-use crate::sink::kafka::health::Replacement;
-use crate::sink::kafka::monitor::{
-    ClientState, FailedLookup, MonitorAction, TopicAnswer, TopicMonitor,
-};
-use crate::sink::kafka::pool::ClusterState;
-use crate::sink::kafka::topic::{Topic, Topics};
+use crate::admin::{Replicas, TopicLookup};
+use crate::error::ErrorContext;
+use crate::health::Replacement;
+use crate::monitor::{ClientState, FailedLookup, MonitorAction, TopicAnswer, TopicMonitor};
+use crate::pool::ClusterState;
+use crate::topic::{Topic, Topics};
 
 /// The broker ID that Kafka reports as the leader of a partition that has none.
 pub(super) const NO_LEADER: i32 = -1;

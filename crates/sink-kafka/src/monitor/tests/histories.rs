@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::fixture::{MonitorFixture, NO_LEADER};
-use crate::sink::kafka::pool::ClusterState;
+use crate::pool::ClusterState;
 
 #[test]
 fn the_monitor_recovers_from_any_history_of_faults() {

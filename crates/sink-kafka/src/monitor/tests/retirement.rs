@@ -11,11 +11,12 @@
 
 use std::time::Duration;
 
+use pgoutbox_sink::SinkUpdate;
+
 use super::fixture::MonitorFixture;
-use crate::sink::SinkUpdate;
-use crate::sink::kafka::health::Replacement;
-use crate::sink::kafka::partition;
-use crate::sink::kafka::usage::TopicUsage;
+use crate::health::Replacement;
+use crate::partition;
+use crate::usage::TopicUsage;
 
 /// Returns a fixture whose topic has two partitions, and has just been retired.
 fn fixture_with_retired_topic() -> MonitorFixture {

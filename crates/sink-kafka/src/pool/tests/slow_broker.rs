@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use std::{iter, mem};
 
+use pgoutbox_sink::{Lane, Mailbox};
 use tokio::time::Instant;
 
 use super::{HEALTHY, LEADER, SMALL_EVENT_BYTES};
-use crate::sink::kafka::MAX_IN_FLIGHT;
-use crate::sink::kafka::partition::lane;
-use crate::sink::kafka::pool::{Action, Observation, Pool};
-use crate::sink::{Lane, Mailbox};
+use crate::MAX_IN_FLIGHT;
+use crate::partition::lane;
+use crate::pool::{Action, Observation, Pool};
 
 /// One event is committed per tick, which gives 100 events/s.
 const TICK: Duration = Duration::from_millis(10);

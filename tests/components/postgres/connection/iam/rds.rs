@@ -68,7 +68,7 @@ fn self_signed_tls_acceptor() -> TlsAcceptor {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
-    let provider = Arc::new(pgoutbox::internals::tls::crypto_provider());
+    let provider = Arc::new(pgoutbox_net::tls::crypto_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -6,9 +6,10 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::process::Stdio;
 
-use pgoutbox::internals::failure::Failure;
-use pgoutbox::internals::postgres::{self, Settings};
-use pgoutbox::internals::replication::Connection;
+use pgoutbox_postgres_client as postgres;
+use pgoutbox_postgres_client::Settings;
+use pgoutbox_postgres_replication::Connection;
+use pgoutbox_primitives::failure::Failure;
 use tokio::process::Command;
 use tokio::task::block_in_place;
 

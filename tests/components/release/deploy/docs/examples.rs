@@ -2,11 +2,11 @@
 //! a page quotes from a file is still in that file. Each test requires a minimum number of
 //! examples, so that it cannot pass by finding none.
 
-use pgoutbox::internals::config::Config;
+use pgoutbox_config::Config;
 use serde_json::{Value, json};
 
-use super::markdown::code_blocks;
-use super::markdown_pages;
+use crate::support::markdown::code_blocks;
+use crate::support::markdown::markdown_pages;
 
 in_fast_suite!(yaml_examples_load);
 

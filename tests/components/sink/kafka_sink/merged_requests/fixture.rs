@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pgoutbox::internals::config::KafkaConfig;
-use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox_config::KafkaConfig;
+use pgoutbox_routing::RoutedEvent;
 
 use crate::sink::driver::SinkDriver;
 use crate::sink::kafka_sink::broker::{Broker, Topic};

@@ -4,7 +4,7 @@
 //! The events that a test pushes after `fill_connection` share one request after
 //! `release_responses`. The driver counts the replacements of the producers in `resets`.
 
-use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox_routing::RoutedEvent;
 
 use super::fixture::{Fixture, Partition, SMALL_EVENT_BYTES};
 use crate::sink::kafka_sink::broker::Broker;

@@ -8,7 +8,7 @@
 use serde_json::{Value, json};
 
 use super::fixture::MAX_IN_FLIGHT;
-use crate::sink::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
+use crate::support::sink_outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
 use crate::support::{GatewayRule, KafkaProxy, Reader, Relay, Topics, kafka_brokers, wait_until};
 
 const INVALID_TEXT: &str = "INVALID";

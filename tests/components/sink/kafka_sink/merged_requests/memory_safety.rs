@@ -7,7 +7,7 @@
 use serde_json::json;
 
 use super::fixture::MAX_IN_FLIGHT;
-use crate::sink::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
+use crate::support::sink_outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in};
 use crate::support::{
     KafkaProxy, Reader, RelayUnderValgrind, ResponseDamage, Topics, kafka_brokers, wait_until,
 };

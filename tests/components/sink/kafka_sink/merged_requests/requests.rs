@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use pgoutbox::internals::config::Secret;
+use pgoutbox_config::Secret;
 
 use super::fixture::{Fixture, Partition, SMALL_EVENT_BYTES};
 use crate::sink::kafka_sink::broker::Broker;

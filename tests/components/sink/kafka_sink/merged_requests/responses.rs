@@ -8,7 +8,7 @@
 //! `Partition::create` takes a partition count and topic settings, and returns the partitions of a
 //! new topic. `Partition::event` takes a number for the event's value, and that value's size.
 
-use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox_routing::RoutedEvent;
 use rdkafka::types::RDKafkaErrorCode as Code;
 
 use super::fixture::{Fixture, Partition, SMALL_EVENT_BYTES};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgoutbox::internals::config::Secret;
+use pgoutbox_config::Secret;
 use tokio::time::Instant;
 
 use super::fixture::{Fixture, Partition};

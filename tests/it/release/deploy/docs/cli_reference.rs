@@ -7,14 +7,14 @@ use std::{env, fs};
 
 use regex::Regex;
 
-use crate::release::deploy::{read_repo_file, repo_path};
+use crate::common::binary;
+use crate::common::{read_repo_file, repo_path};
 use crate::support::{commands_in_help, run_to_end};
 
 in_fast_suite!(the_page_matches_the_help);
 
 const PAGE: &str = "docs/cli.md";
-const REGENERATE_COMMAND: &str =
-    "PGOUTBOX_UPDATE_DOCS=1 dev/cargo test --features sabotage --test it cli_reference";
+const REGENERATE_COMMAND: &str = "PGOUTBOX_UPDATE_DOCS=1 dev/test all cli_reference";
 
 const COMMON_OPTIONS_SECTION: &str = "
 ## Common options
@@ -64,7 +64,7 @@ fn the_page_matches_the_help() {
 /// subcommands.
 fn sections(command_path: &[&str]) -> String {
     // Clear the environment, because the help shows the current values of environment variables.
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
+    let mut command = Command::new(binary::program());
     let help = run_to_end(command.env_clear().args(&command_path[1..]).arg("--help"));
     let lines: Vec<_> = help.trim_end().lines().map(str::trim_end).collect();
 

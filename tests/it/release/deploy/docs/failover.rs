@@ -10,9 +10,9 @@ use std::fs;
 use tempfile::NamedTempFile;
 use tokio::task::block_in_place;
 
-use super::markdown::{code_blocks, section};
 use crate::common::postgres::PASSWORD;
-use crate::release::deploy::read_repo_file;
+use crate::common::read_repo_file;
+use crate::support::markdown::{code_blocks, section};
 use crate::support::{
     Database, PrivatePostgres, Relay, Server, Settings, Sql, postgres_client, run_to_end,
     wait_until,

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use regex::Regex;
 
-use super::markdown::{anchors, links};
-use super::{files_below, is_markdown, markdown_pages};
-use crate::release::deploy::{read_repo_file, repo_path};
+use crate::common::{read_repo_file, repo_path};
+use crate::support::markdown::{anchors, links};
+use crate::support::markdown::{files_below, is_markdown, markdown_pages};
 
 in_fast_suite!(internal_links_and_anchors_resolve);
 

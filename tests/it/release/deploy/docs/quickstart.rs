@@ -7,11 +7,11 @@
 
 use tempfile::TempDir;
 
-use super::markdown::{code_blocks, section};
 use super::shell::{self, replace_example_values};
 use crate::common::port::free_port;
 use crate::common::postgres::PASSWORD;
-use crate::release::deploy::read_repo_file;
+use crate::common::read_repo_file;
+use crate::support::markdown::{code_blocks, section};
 use crate::support::{
     PrivatePostgres, Rabbit, RabbitVersion, Reader, Server, Topics, kafka_brokers,
 };

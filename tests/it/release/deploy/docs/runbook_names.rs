@@ -6,10 +6,10 @@
 
 use regex::Regex;
 
-use super::markdown::{code_blocks, code_spans, paragraphs, section};
-use super::markdown_pages;
-use crate::release::deploy::{read_repo_file, repo_path};
-use crate::release::surface::list::{Entries, read_list, read_source_code, regex_captures};
+use crate::common::{read_repo_file, repo_path};
+use crate::support::markdown::markdown_pages;
+use crate::support::markdown::{code_blocks, code_spans, paragraphs, section};
+use crate::support::surface_list::{Entries, read_list, read_source_code, regex_captures};
 
 in_fast_suite!(everything_that_a_runbook_names_exists);
 
@@ -75,14 +75,14 @@ impl Product {
     fn read() -> Self {
         let lists = ["yaml.txt", "json.txt", "json-conditional.txt", "metrics.txt", "alerts.txt"];
         let surface = Vec::from_iter(lists.into_iter().flat_map(read_list)).join("\n");
-        let source_code = read_source_code(&["src"]);
+        let source_code = read_source_code(&["src", "crates"]);
         let mut names = regex_captures(r"(\w+)", &surface);
         names.extend(source_code.split(['"', '`']).map(str::to_owned));
 
         let is_comment = |line: &&str| line.trim_start().starts_with("//");
         let code_lines = Vec::from_iter(source_code.lines().filter(|line| !is_comment(line)));
 
-        let state_code = read_source_code(&["src/relay/status/state.rs"]);
+        let state_code = read_source_code(&["crates/relay/src/status/state.rs"]);
         Self {
             commands: read_list("cli.txt"),
             status_labels: status_labels(),
@@ -208,14 +208,14 @@ impl Product {
 /// Returns the label of every line that `pgoutbox status` can print.
 fn status_labels() -> Entries {
     let code = read_source_code(&[
-        "src/service/status/lines.rs",
-        "src/service/status/lines",
+        "crates/service/src/status/lines.rs",
+        "crates/service/src/status/lines",
         "src/cli/status.rs",
         "src/cli/status",
     ]);
     let mut labels = regex_captures(r#"(?:StatusLine::new\(\s*|let label = )"([^"]+)""#, &code);
     // A problem is labeled with its severity, and has indented lines such as `fix`.
-    let alert_code = read_source_code(&["src/config/alerts.rs"]);
+    let alert_code = read_source_code(&["crates/config/src/alerts.rs"]);
     let (_, severity_code) = alert_code.split_once("impl Severity {").unwrap();
     let (severity_code, _) = severity_code.split_once("\n}").unwrap();
     labels.extend(regex_captures(r#"=> "(\w+)""#, severity_code));

@@ -12,10 +12,12 @@ use std::sync::LazyLock;
 use regex::{Captures, Regex};
 use tempfile::TempDir;
 
-use super::{markdown_pages, shell};
+use super::shell;
+use crate::common::REPOSITORY;
 use crate::common::port::free_port;
 use crate::common::postgres::PASSWORD;
-use crate::release::deploy::read_repo_file;
+use crate::common::read_repo_file;
+use crate::support::markdown::markdown_pages;
 use crate::support::{KafkaOptions, PrivateKafka, PrivatePostgres, Server};
 
 const SCRIPT: &str = "tests/it/release/deploy/docs/samples.sh";
@@ -63,7 +65,7 @@ async fn samples_are_recorded_again() {
     let broker_index = 0;
     script.env("KAFKA_PID", kafka.pid(broker_index).to_string());
     script.env("RELAY_HTTP", format!("127.0.0.1:{}", free_port()));
-    script.env("REPOSITORY", env!("CARGO_MANIFEST_DIR"));
+    script.env("REPOSITORY", REPOSITORY);
     let output = tokio::task::spawn_blocking(move || script.output()).await.unwrap().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
+use crate::common::binary;
 use crate::support::{Process, Server};
 
 /// Shell code that precedes every script. It stops background jobs, such as the relay, when the
@@ -21,7 +22,7 @@ kafka-console-consumer.sh() {
 /// Returns a command that runs `script` in `directory`, with pgoutbox and psql on the `PATH`, and
 /// stops at the first failure.
 pub(super) fn command(directory: &Path, script: &str) -> Command {
-    let pgoutbox_dir = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
+    let pgoutbox_dir = Path::new(binary::program()).parent().unwrap().display();
     let postgres_bin_dir = Server::Oldest.programs();
     let inherited_path = env::var("PATH").unwrap();
     let mut shell = Command::new("bash");

@@ -8,8 +8,9 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::{env, fs};
 
-use super::markdown::code_blocks;
+use crate::common::binary;
 use crate::common::port::free_port;
+use crate::support::markdown::code_blocks;
 use crate::support::{Database, Server, kafka_brokers, postgres_client};
 
 const PAGE: &str = include_str!("../../../../../docs/testing.md");
@@ -21,7 +22,7 @@ on_postgres!(a_database_is_reset_as_printed);
 /// pgoutbox and psql.
 fn run_script(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output {
     let psql = postgres_client("psql");
-    let pgoutbox_dir = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
+    let pgoutbox_dir = Path::new(binary::program()).parent().unwrap().display();
     let psql_dir = Path::new(psql.get_program()).parent().unwrap().display();
     let mut shell = Command::new("bash");
     shell.args(["-ec", script]).current_dir(directory).env_clear().envs(variables.iter().cloned());

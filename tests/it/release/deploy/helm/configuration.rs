@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use super::{
     config_secret, deployment, read_repo_file, rendered_objects, sharded_object, workloads,
 };
+use crate::common::binary;
 
 const RELEASES: [&str; 6] = ["small", "full", "shards", "tls", "flux", "openshift"];
 
@@ -107,7 +108,7 @@ fn the_relay_accepts_the_mounted_configuration() {
         let file = directory.path().join("pgoutbox.yaml");
         fs::write(&file, mounted_config(release, &deployment(release))).unwrap();
         fs::write(directory.path().join("password"), "secret\n").unwrap();
-        let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
+        let output = Command::new(binary::program())
             .args(["config", "show"])
             .env("PGOUTBOX_CONFIG", file)
             .env("PGOUTBOX_POD_IP", "fd00::7")

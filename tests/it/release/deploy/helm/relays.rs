@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{config_secret, container, deployment, env_var, pod_template, workloads};
+use crate::common::binary;
 
 const RELEASE: &str = "relays";
 const DIRECTORY: &str = "/etc/pgoutbox/relays";
@@ -63,7 +64,7 @@ fn the_relay_accepts_the_mounted_directory_and_the_file_of_a_retired_relay() {
     }
 
     for path in [directory.path().to_owned(), directory.path().join(retired)] {
-        let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
+        let output = Command::new(binary::program())
             .args(["config", "validate"])
             .env("PGOUTBOX_CONFIG", path)
             .env("PGOUTBOX_POD_IP", "fd00::7")

@@ -18,27 +18,27 @@ const LIST_VIOLATIONS: &str = "
 
 /// The size of a browser's viewport in CSS pixels.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Screen {
-    pub(crate) width: u32,
-    pub(crate) height: u32,
+pub struct Screen {
+    pub width: u32,
+    pub height: u32,
 }
 
 impl Screen {
     /// The screen on which the Overview must need no scrolling.
-    pub(crate) const LAPTOP: Self = Self { width: 1366, height: 768 };
+    pub const LAPTOP: Self = Self { width: 1366, height: 768 };
     /// The narrowest screen on which no tab may scroll sideways.
-    pub(crate) const PHONE: Self = Self { width: 360, height: 800 };
+    pub const PHONE: Self = Self { width: 360, height: 800 };
 }
 
 impl Browser {
     /// Clicks the link of a tab, and waits until that tab is shown.
-    pub(crate) async fn show_tab(&mut self, tab: &str) {
+    pub async fn show_tab(&mut self, tab: &str) {
         self.click(&link_to(tab)).await;
         self.wait_for_tab(tab).await;
     }
 
     /// Like [`Self::show_tab`], but with the keyboard alone.
-    pub(crate) async fn show_tab_by_keyboard(&mut self, tab: &str) {
+    pub async fn show_tab_by_keyboard(&mut self, tab: &str) {
         self.activate(&link_to(tab)).await;
         self.wait_for_tab(tab).await;
     }
@@ -50,7 +50,7 @@ impl Browser {
 
     /// Waits until the Overview's verdict is `verdict`, and asserts that the browser's title begins
     /// with it.
-    pub(crate) async fn wait_for_verdict(&mut self, verdict: &str) {
+    pub async fn wait_for_verdict(&mut self, verdict: &str) {
         let read_both = "[document.querySelector('#state')?.innerText.trim(), document.title]";
         let title = wait_while_progressing(verdict, async || {
             let texts = self.evaluate(read_both).await;
@@ -61,7 +61,7 @@ impl Browser {
     }
 
     /// Visits every tab, and returns the page's visible text on each. It ends on the Overview.
-    pub(crate) async fn text_of_each_tab(&mut self) -> Vec<String> {
+    pub async fn text_of_each_tab(&mut self) -> Vec<String> {
         let mut texts = Vec::new();
         for tab in TABS {
             self.show_tab(tab).await;
@@ -73,7 +73,7 @@ impl Browser {
 
     /// Waits until some tab shows `text`, and asserts that no tab shows it twice. It ends on the
     /// Overview.
-    pub(crate) async fn assert_no_tab_repeats(&mut self, text: &str) {
+    pub async fn assert_no_tab_repeats(&mut self, text: &str) {
         let tabs = wait_while_progressing(text, async || {
             let tabs = self.text_of_each_tab().await;
             if tabs.iter().any(|tab| tab.contains(text)) { Ok(tabs) } else { Err(()) }
@@ -86,7 +86,7 @@ impl Browser {
 
     /// Asserts that no tab scrolls sideways on a phone or a laptop, and that the Overview needs no
     /// scrolling at all on the laptop, where it ends. `state` names the situation in a failure.
-    pub(crate) async fn assert_layout_fits(&mut self, state: &str) {
+    pub async fn assert_layout_fits(&mut self, state: &str) {
         // The overview of a directory of relays has no tabs.
         let has_tabs = self.text("nav").await.is_some();
         for screen in [Screen::PHONE, Screen::LAPTOP] {
@@ -108,7 +108,7 @@ impl Browser {
     }
 
     /// Asserts that neither the page nor its open dialog is wider than the space that it has.
-    pub(crate) async fn assert_no_sideways_scrolling(&mut self, state: &str) {
+    pub async fn assert_no_sideways_scrolling(&mut self, state: &str) {
         let list_overflows = "[...document.querySelectorAll('html, dialog[open]')]
             .filter((it) => it.scrollWidth > it.clientWidth)
             .map((it) => `${it.localName} needs ${it.scrollWidth} of ${it.clientWidth} pixels`)";
@@ -116,7 +116,7 @@ impl Browser {
     }
 
     /// Applies [`Self::assert_accessible`] to every tab. It ends on the Overview.
-    pub(crate) async fn assert_every_tab_is_accessible(&mut self, state: &str) {
+    pub async fn assert_every_tab_is_accessible(&mut self, state: &str) {
         for tab in TABS {
             self.show_tab(tab).await;
             self.assert_accessible(&format!("{state}, {tab}")).await;
@@ -126,7 +126,7 @@ impl Browser {
 
     /// Asserts that axe-core finds no violation in what the page shows now, in the dark and in the
     /// light color scheme.
-    pub(crate) async fn assert_accessible(&mut self, state: &str) {
+    pub async fn assert_accessible(&mut self, state: &str) {
         // The page's Content-Security-Policy does not apply to a script that DevTools evaluates.
         if self.evaluate("'axe' in window").await == false {
             let source = fs::read_to_string(axe_script()).unwrap();
@@ -142,7 +142,7 @@ impl Browser {
 
     /// Asserts that no `<img>` tag in a test's data has become an element, on any tab. The web UI
     /// itself has no image.
-    pub(crate) async fn assert_markup_is_text(&mut self) {
+    pub async fn assert_markup_is_text(&mut self) {
         assert_eq!(self.evaluate("document.images.length").await, 0, "a text has become HTML");
     }
 }

@@ -11,7 +11,7 @@ use super::produce::{ProduceResponse, TopicPartition};
 
 /// What the client gets in place of the withheld batch's entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ResponseDamage {
+pub enum ResponseDamage {
     /// Nothing.
     MissingEntry,
     /// A second copy of another batch's entry.
@@ -29,7 +29,7 @@ pub(crate) enum ResponseDamage {
 }
 
 impl ResponseDamage {
-    pub(crate) const ALL: [Self; 7] = [
+    pub const ALL: [Self; 7] = [
         Self::MissingEntry,
         Self::RepeatedEntry,
         Self::UnknownPartition,

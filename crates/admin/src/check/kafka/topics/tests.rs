@@ -1,10 +1,11 @@
 //! Tests the findings that `pgoutbox check` reports for Kafka topics, on cluster descriptions that
 //! need no broker.
 
+use pgoutbox_config::CreateTopics;
+use pgoutbox_report::finding::Level;
+use pgoutbox_sink_kafka::cluster::ErrorContext;
+
 use super::*;
-use crate::config::CreateTopics;
-use crate::report::finding::Level;
-use crate::sink::kafka::cluster::ErrorContext;
 
 const MIB: usize = 1024 * 1024;
 const BROKER_COUNT: usize = 3;

@@ -1,10 +1,10 @@
 //! Tests what is reported of the objects that a route to the exchange `events` can reach, when no
 //! routing key is known.
 
+use pgoutbox_report::finding::Level;
 use serde_json::{Value, from_value, json};
 
 use super::*;
-use crate::report::finding::Level;
 
 fn exchange(name: &str, kind: &str) -> Value {
     json!({"name": name, "type": kind, "durable": true})

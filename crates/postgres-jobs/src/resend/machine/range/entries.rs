@@ -8,15 +8,16 @@
 //! `self.layout` belongs to the stored cursor, whereas the `layout` of one of `self.tables`
 //! describes that table as it is now. The first of `self.tables` is the current table.
 
+use pgoutbox_postgres_store::extra_row::incomplete::{
+    IncompleteCause, IncompleteEntry, IncompleteKey, MissingEvents,
+};
+use pgoutbox_postgres_store::resend_job::TableLayout;
+use pgoutbox_primitives::sabotage::{self, Fault};
+
 use super::super::cursor::JobCursor;
 use super::super::key::KeyReplay;
 use super::super::list::IncompleteList;
 use super::JobRange;
-use crate::postgres::store::extra_row::incomplete::{
-    IncompleteCause, IncompleteEntry, IncompleteKey, MissingEvents,
-};
-use crate::postgres::store::resend_job::TableLayout;
-use crate::primitives::sabotage::{self, Fault};
 
 impl JobRange {
     /// Moves the cursor past a finished key, and records what became of it.

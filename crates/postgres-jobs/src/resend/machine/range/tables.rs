@@ -5,13 +5,14 @@
 //! for a row's key number and place. Otherwise the job starts that table again. If keys were only
 //! partly sent by then, it records the table as incomplete.
 
+use pgoutbox_postgres_store::extra_row::incomplete::IncompleteCause;
+use pgoutbox_postgres_store::resend_job::TableLayout;
+use pgoutbox_primitives::sabotage::{self, Fault};
+
 use super::super::cursor::{JobCursor, encode_last_key};
 use super::super::interface::SelectedTable;
 use super::super::list::IncompleteList;
 use super::JobRange;
-use crate::postgres::store::extra_row::incomplete::IncompleteCause;
-use crate::postgres::store::resend_job::TableLayout;
-use crate::primitives::sabotage::{self, Fault};
 
 impl JobRange {
     /// The current table's OID. Returns `None` before [`Self::on_tables`] is called, and after the

@@ -5,12 +5,13 @@
 //! `on_tables` gives a `JobRange` the tables as they are now, with the database in which their OIDs
 //! are valid. `checkpoint` moves its cursor to a row within a key.
 
+use pgoutbox_postgres_replication::quote::TableName;
+use pgoutbox_postgres_store::resend_job::TableLayout;
+
 use super::super::completeness::Completeness;
 use super::super::fixture::{KEY, key, row};
 use super::super::key::ReplayScope;
 use super::*;
-use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::resend_job::TableLayout;
 
 /// Returns a table whose rows are all selected, and which has one route with the hash 1.
 /// The signature stands for the SQL that groups and sorts its rows.

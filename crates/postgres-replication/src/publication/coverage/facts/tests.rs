@@ -12,7 +12,7 @@
 use serde_json::{Value, json};
 
 use super::RelationFacts;
-use crate::postgres::replication::quote::TableName;
+use crate::quote::TableName;
 
 /// A JSON pointer into the facts, and the value to put there.
 type FactChange = (&'static str, Value);

@@ -8,25 +8,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use super::*;
-use crate::outbox::Place;
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::metrics::Metrics;
-use crate::primitives::window::WindowReservation;
-use crate::relay::core::dispatch::{Dispatch, Load, Outcomes, SinkDispatcher};
-use crate::relay::core::interface::Now;
-use crate::relay::core::recorder::Recorder;
-use crate::relay::pause::PausedSink;
-use crate::relay::receipt::ReceiptBatch;
-use crate::relay::status::journal::Journal;
-use crate::relay::store::SessionStart;
-use crate::routing::{RoutedEvent, SinkIndex};
-use crate::sink::{
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::metrics::Metrics;
+use pgoutbox_primitives::window::WindowReservation;
+use pgoutbox_routing::{RoutedEvent, SinkIndex};
+use pgoutbox_sink::{
     Capabilities, DeliveryId, Lane, LaneLimit, Lookup, Mailbox, Recall, RecordOffset, SessionNews,
     SinkClient, stdout,
 };
+
+use super::*;
+use crate::core::dispatch::{Dispatch, Load, Outcomes, SinkDispatcher};
+use crate::core::interface::Now;
+use crate::core::recorder::Recorder;
+use crate::pause::PausedSink;
+use crate::receipt::ReceiptBatch;
+use crate::status::journal::Journal;
+use crate::store::SessionStart;
 
 const CANDIDATES: Range<Position> = Position::new(10, 0)..Position::new(30, 0);
 const RECORD: RecordOffset = RecordOffset { partition: 1, offset: 7 };
@@ -77,7 +77,7 @@ impl SinkClient for ScriptedSink {
 
 fn live_event(number: u64) -> Unsettled {
     let text_oid = 25;
-    let mut event = stdout::tests::event(text_oid, /* payload */ None);
+    let mut event = stdout::example::event(text_oid, /* payload */ None);
     event.transaction.commit_lsn = Lsn::new(number);
     let place = Place::new(&event.transaction, 0);
     Unsettled::new(event, place, Origin::Live { number }, WindowReservation::default())

@@ -6,12 +6,12 @@
 
 use std::collections::VecDeque;
 
+use pgoutbox_primitives::failure::{Failure, FailureKind, FailureScope};
+use pgoutbox_sink::{DeliveryId, Outcome, SinkUpdate};
 use tokio::time::Instant;
 
 use super::SinkDispatcher;
-use crate::primitives::failure::{Failure, FailureKind, FailureScope};
-use crate::relay::core::dispatch::slots::{LoadSignal, is_sink_throttled};
-use crate::sink::{DeliveryId, Outcome, SinkUpdate};
+use crate::core::dispatch::slots::{LoadSignal, is_sink_throttled};
 
 /// What the outcomes of one request have shown so far.
 struct RequestSummary<'a> {

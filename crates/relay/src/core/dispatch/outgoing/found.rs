@@ -4,17 +4,17 @@
 //! broker accepts events now, or that the event is the latest record of its key. It therefore ends
 //! no slow start, resets no count of failures, completes no resent key, and has no latency or span.
 
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_sink::Lookup;
 use tokio::time::Instant;
 
 use super::{Outcomes, SinkDispatcher};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::core::dispatch::lookups::Lookups;
-use crate::relay::core::interface::Now;
-use crate::relay::core::order::Delivery;
-use crate::relay::core::recorder::{Arrival, Recorder};
-use crate::relay::core::unsettled::Unsettled;
-use crate::relay::receipt::Via;
-use crate::sink::Lookup;
+use crate::core::dispatch::lookups::Lookups;
+use crate::core::interface::Now;
+use crate::core::order::Delivery;
+use crate::core::recorder::{Arrival, Recorder};
+use crate::core::unsettled::Unsettled;
+use crate::receipt::Via;
 
 impl SinkDispatcher {
     /// Asks the sink about the next ready delivery, and returns whether that must be sent. If not,
@@ -33,7 +33,7 @@ impl SinkDispatcher {
 
     /// Records the receipts of the events that were found since the last call, and adds the events
     /// to `outcomes`.
-    pub(in crate::relay::core::dispatch) fn settle_found(
+    pub(in crate::core::dispatch) fn settle_found(
         &mut self,
         lookups: &mut Lookups,
         outcomes: &mut Outcomes,
@@ -59,7 +59,7 @@ impl SinkDispatcher {
     }
 
     /// Opens the lanes that still wait for an answer, because the sink will give none.
-    pub(in crate::relay::core::dispatch) fn end_lookups(&mut self, now: Instant) {
+    pub(in crate::core::dispatch) fn end_lookups(&mut self, now: Instant) {
         self.order.end_lookups(now);
     }
 }

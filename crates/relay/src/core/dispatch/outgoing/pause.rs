@@ -5,15 +5,15 @@
 //! The dispatcher's `order` has the events in flight. Its `unanswered` has the transmitted events
 //! that it has stopped waiting for, but that may still reach the broker.
 
+use pgoutbox_primitives::advice::RESUME;
+use pgoutbox_primitives::failure::{Failure, FailureScope};
+use pgoutbox_primitives::log::info;
+use pgoutbox_sink::Recall;
 use tokio::time::Instant;
-use tracing::info;
 
 use super::SinkDispatcher;
-use crate::primitives::advice::RESUME;
-use crate::primitives::failure::{Failure, FailureScope};
-use crate::relay::core::unsettled::Unsettled;
-use crate::relay::pause::{PAUSED_CODE, PausedSink};
-use crate::sink::Recall;
+use crate::core::unsettled::Unsettled;
+use crate::pause::{PAUSED_CODE, PausedSink};
 
 #[derive(Debug)]
 pub(super) struct ActivePause {

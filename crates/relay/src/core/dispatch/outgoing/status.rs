@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_sink::SinkUpdate;
 use tokio::time::Instant;
 
 use super::SinkDispatcher;
-use crate::primitives::failure::Failure;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::core::unsettled::Unsettled;
-use crate::relay::status::journal::Traffic;
-use crate::relay::status::state::{
-    BlockedDestination, OldestUnsettledEvent, ReportedFailure, SinkStatus,
-};
-use crate::sink::SinkUpdate;
+use crate::core::unsettled::Unsettled;
+use crate::status::journal::Traffic;
+use crate::status::state::{BlockedDestination, OldestUnsettledEvent, ReportedFailure, SinkStatus};
 
 /// The reason that is shown for an event that may only be waiting for the rate limit.
 const RATE_LIMITED_REASON: &str = "in flight, or throttled by the `max_rate` rate limit";

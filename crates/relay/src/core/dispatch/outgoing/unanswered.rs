@@ -14,14 +14,14 @@
 //! began.
 //!
 //! This module counts the events that may *still* arrive.
-//! [`InDoubtEvents`](crate::relay::core::doubts::InDoubtEvents) cannot serve for that, because it
+//! [`InDoubtEvents`](crate::core::doubts::InDoubtEvents) cannot serve for that, because it
 //! records whether an event may *ever* have arrived. To bound its memory, it also merges the
 //! events' places into one range, which does not say how many events it covers.
 
 use std::collections::{HashMap, HashSet};
 
-use crate::outbox::Place;
-use crate::sink::{DeliveryId, Outcome, SinkUpdate};
+use pgoutbox_outbox::Place;
+use pgoutbox_sink::{DeliveryId, Outcome, SinkUpdate};
 
 /// Bounds the memory for a sink that fails indefinitely. Further events are not counted.
 const MAX_GIVEN_UP_EVENTS: usize = 100_000;
@@ -96,9 +96,10 @@ impl UnansweredEvents {
 
 #[cfg(test)]
 mod tests {
+    use pgoutbox_primitives::failure::Failure;
+    use pgoutbox_sink::Pace;
+
     use super::*;
-    use crate::primitives::failure::Failure;
-    use crate::sink::Pace;
 
     #[test]
     fn only_its_own_update_decides_whether_an_abandoned_event_may_still_arrive() {

@@ -20,23 +20,24 @@
 
 use std::collections::VecDeque;
 
+use pgoutbox_outbox::Place;
+use pgoutbox_primitives::failure::{Failure, FailureClass, FailureScope};
+use pgoutbox_primitives::log::{enabled, info, trace, warn};
+use pgoutbox_primitives::sabotage::{self, Fault};
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::{Destination, RoutedEvent, Router, SinkIndex};
+use pgoutbox_sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, SinkUpdate};
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
-use tracing::{Level, enabled, info, trace, warn};
+use tracing::Level;
 
 use super::SinkDispatcher;
-use crate::outbox::Place;
-use crate::primitives::failure::{Failure, FailureClass, FailureScope};
-use crate::primitives::sabotage::{self, Fault};
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::core::dispatch::returned;
-use crate::relay::core::interface::Now;
-use crate::relay::core::order::Delivery;
-use crate::relay::core::recorder::{Arrival, Recorder, dropped_by};
-use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::receipt::Via;
-use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
-use crate::sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, SinkUpdate};
+use crate::core::dispatch::returned;
+use crate::core::interface::Now;
+use crate::core::order::Delivery;
+use crate::core::recorder::{Arrival, Recorder, dropped_by};
+use crate::core::unsettled::{Origin, Unsettled};
+use crate::receipt::Via;
 
 /// The tokens that a successful delivery adds to the sink's `retry_limiter`.
 const RETRY_TOKENS_PER_SUCCESS: f64 = 0.25;
@@ -70,7 +71,7 @@ pub struct Outcomes {
 
 impl SinkDispatcher {
     /// Handles every update in the mailbox, and adds the results to `outcomes`.
-    pub(in crate::relay::core) fn handle_updates(
+    pub(in crate::core) fn handle_updates(
         &mut self,
         router: &Router,
         outcomes: &mut Outcomes,

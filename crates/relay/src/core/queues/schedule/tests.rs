@@ -6,16 +6,17 @@
 
 use std::ops::Range;
 
+use pgoutbox_outbox::{Transaction, Tuple, Value};
+use pgoutbox_primitives::failure::Failure;
+use pgoutbox_primitives::lsn::Lsn;
+use pgoutbox_primitives::timestamp::Timestamp;
+use pgoutbox_routing::SinkIndex;
+
 use super::*;
-use crate::outbox::{Transaction, Tuple, Value};
-use crate::primitives::failure::Failure;
-use crate::primitives::lsn::Lsn;
-use crate::primitives::timestamp::Timestamp;
-use crate::relay::core::queues::fixture::placeholder_row;
-use crate::relay::core::queues::{LoadCapacity, StoredQueue};
-use crate::relay::core::unsettled::Origin;
-use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState, ParkedTotals};
-use crate::routing::SinkIndex;
+use crate::core::queues::fixture::placeholder_row;
+use crate::core::queues::{LoadCapacity, StoredQueue};
+use crate::core::unsettled::Origin;
+use crate::parked::{ParkedEvent, ParkedPage, ParkedState, ParkedTotals};
 
 const WINDOW_EVENTS: usize = 15_000;
 const WINDOW_BYTES: usize = 16 << 20;

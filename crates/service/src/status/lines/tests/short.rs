@@ -1,7 +1,8 @@
 //! Tests that the short view stays short, prints each error and fix once, and hides no warning.
 
+use pgoutbox_relay::pause::{PAUSED_CODE, PausedSink};
+
 use super::*;
-use crate::relay::pause::{PAUSED_CODE, PausedSink};
 
 const MISSING_TOPIC: &str = "topic `orders` does not exist";
 const CREATE_TOPIC: &str = "kafka-topics.sh --create --topic orders";

@@ -1,0 +1,3 @@
+//! Tests the quoting of the SQL that the commands generate.
+
+mod quoting;

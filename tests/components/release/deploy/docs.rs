@@ -1,0 +1,3 @@
+//! Tests the manual against the parser of the configuration.
+
+mod examples;

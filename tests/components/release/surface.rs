@@ -1,0 +1,3 @@
+//! Tests the lists in `tests/surface` that only the code can produce.
+
+mod monitoring;
