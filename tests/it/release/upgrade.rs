@@ -4,7 +4,7 @@
 //! The module `live` runs that release's binary (`make test-upgrade`). The module `stored` needs
 //! neither a released binary nor git history. It starts from the schema and state that each release
 //! wrote, which `dev/test-upgrade record` saves in `tests/upgrade`. The module `cassandra` does the
-//! same for a Cassandra source.
+//! same for a Cassandra source, and `member` for a relay in a directory.
 //!
 //! A `Deployment` is the database, topics and configuration on which a release and the current
 //! binary take turns. `install_release` starts the release, and lets it process the *seed*, a fixed
@@ -24,6 +24,7 @@
 //! | `stored_schedule` | Makes a release leave scheduled events, and checks that the current binary delivers each when it is due |
 //! | `deployment` | Provides the environment in which a released binary and the current one run in turn |
 //! | `stored_pause` | Makes a release leave a pause, and checks that the current binary obeys it |
+//! | `stored_token` | Checks that the current binary accepts the HTTP token that a release has generated |
 //! | `fixture` | Saves the schema and state of a stopped release as SQL, and loads them into another server |
 //! | `scenario` | Writes numbered events for the live tests, and checks for missing, reordered and duplicate deliveries |
 //! | `record` | Runs a released binary to produce its files in `tests/upgrade` |
@@ -34,9 +35,11 @@ mod renamed_key;
 mod stored_schedule;
 mod deployment;
 mod stored_pause;
+mod stored_token;
 mod fixture;
 mod scenario;
 mod live;
 mod stored;
 mod cassandra;
+mod member;
 mod record;

@@ -10,6 +10,7 @@
 //! | 103 | `k2` | Parked without a route, and then skipped |
 //! | 104 | `k3` | Inserted behind the cursor after the stop, so that only a sweep finds it |
 //! | 105 | `k1` | Not read yet |
+//! | 107 | `k4` | Parked without a route, and then erased, if the release can do that |
 //!
 //! The state has times inside UUIDs and blobs, so a fixture keeps all times as they were recorded.
 //! The release reads with a `delay` of years, which keeps its cursor in the past on any machine.
@@ -25,9 +26,10 @@ use tokio::task::block_in_place;
 
 use super::deployment::{is_resent, run_successfully, stop_cleanly};
 use super::release::Release;
+use super::stored_token::StoredToken;
 use crate::support::{
     Keyspace, OutboxRow, Reader, Record, Relay, Settings, Topics, deduplicated_texts,
-    kafka_brokers, list_parked, run_parked_ok, skip_parked, wait_until,
+    kafka_brokers, list_parked, run_parked, run_parked_ok, skip_parked, wait_until,
 };
 
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/cassandra.rs explains the rows.\n";
@@ -54,10 +56,14 @@ async fn assert_resumes_from_recorded_state(release: Release) {
     let resent_before = load(&keyspace, &topics, release).await;
     let settings = keyspace.settings(&topics).with("source.cassandra.sweeps", "1s");
     let mut reader = Reader::new(&topics);
+    let token = if release.has_token() { Some(stored_token(&keyspace).await) } else { None };
 
     // Replace only the binary. Its route accepts every event.
     keyspace.insert(OutboxRow::new(106, /* key */ 1)).await;
     let relay = Relay::streaming(&settings).await;
+    if let Some(token) = &token {
+        token.wait_accepted(settings.http_port(), "/status").await;
+    }
     let owed = BTreeSet::from([101, 102, 104, 105, 106]);
     reader.read_until("the owed events", |records| numbers(&originals(records)).is_superset(&owed));
     wait_until("the resend to end", async || {
@@ -78,12 +84,19 @@ async fn assert_resumes_from_recorded_state(release: Release) {
     assert_eq!(deduplicated_texts(&late), ["104"]);
     assert_eq!(deduplicated_texts(&in_order), ["101", "102", "105", "106"]);
 
-    // After `init` and a restart, the skipped event is still delivered on request.
+    // After `init` and a restart, the skipped event is still delivered on request, and the
+    // erased one is not.
     run_successfully(&settings, "init", &[]);
     stop_cleanly(vec![relay]).await;
     let relay = Relay::streaming(&settings).await;
-    let skipped = list_parked(&settings, &["--skipped"]).remove(0);
-    run_parked_ok(&settings, &["retry", "--skipped", "--id", skipped["id"].as_str().unwrap()]);
+    let (erased, skipped): (Vec<_>, Vec<_>) =
+        list_parked(&settings, &["--skipped"]).into_iter().partition(|it| it["erased"] == true);
+    if release.has_erasure() {
+        let id = erased[0]["id"].as_str().unwrap();
+        let retry = run_parked(&settings, &["retry", "--skipped", "--id", id]);
+        assert!(String::from_utf8_lossy(&retry.stderr).contains("has been erased"), "{retry:?}");
+    }
+    run_parked_ok(&settings, &["retry", "--skipped", "--id", skipped[0]["id"].as_str().unwrap()]);
     reader.read_until("the skipped event", |records| numbers(records).contains(&103));
     stop_cleanly(vec![relay]).await;
     assert_eq!(numbers(&originals(reader.read_to_end())), BTreeSet::from_iter(101..=106));
@@ -113,13 +126,21 @@ pub(super) async fn record(release: Release) {
     let unrouted = keyspace.insert(OutboxRow { version: 2, ..old_row(101, 1) }).await;
     keyspace.insert(old_row(102, 1)).await;
     let skipped = keyspace.insert(OutboxRow { version: 2, ..old_row(103, 2) }).await;
+    let mut parked_events = 3;
+    if release.has_erasure() {
+        keyspace.insert(OutboxRow { version: 2, ..old_row(107, 4) }).await;
+        parked_events += 1;
+    }
     let late = old_row(104, 3);
     keyspace.insert(OutboxRow::aged(105, 1, (DELAY_DAYS - 1) * SECONDS_PER_DAY)).await;
 
     run_successfully(&settings, "init", &[]);
     let relay = Relay::streaming(&settings).await;
-    wait_until_cursor_has_passed(&settings, &keyspace, &late).await;
+    wait_until_cursor_has_passed(&settings, &keyspace, &late, parked_events).await;
     skip_parked(&settings, &[&skipped.id()]);
+    if release.has_erasure() {
+        run_parked_ok(&settings, &["erase", "--key", "k4", "--reason", "ticket 4711"]);
+    }
     run_successfully(&settings, "resend", &["--key", "k0", "--rate", "3", "--no-wait"]);
     wait_until("the resend to begin", async || {
         resend_progress(&keyspace).await["sent"].as_u64().filter(|&sent| sent > 0)
@@ -147,16 +168,21 @@ async fn create_keyspace_and_topic() -> (Keyspace, Topics) {
     (Keyspace::create().await, topics)
 }
 
-/// Waits until three events are parked, and the group's offset in the partition of `row` has passed
-/// that row.
-async fn wait_until_cursor_has_passed(settings: &Settings, keyspace: &Keyspace, row: &OutboxRow) {
+/// Waits until that many `parked_events` are parked, and the group's offset in the partition of
+/// `row` has passed that row.
+async fn wait_until_cursor_has_passed(
+    settings: &Settings,
+    keyspace: &Keyspace,
+    row: &OutboxRow,
+    parked_events: usize,
+) {
     let query = format!(
         "SELECT count(*) FROM $k.consumer_lock WHERE partition_id = {} AND offset > {} ALLOW FILTERING",
         row.partition, row.offset
     );
     wait_until("the release to settle the old rows", async || {
         let has_passed = keyspace.rows::<(i64,)>(&query).await == [(1,)];
-        (has_passed && list_parked(settings, &[]).len() == 3).then_some(())
+        (has_passed && list_parked(settings, &[]).len() == parked_events).then_some(())
     })
     .await;
 }
@@ -166,6 +192,12 @@ async fn resend_progress(keyspace: &Keyspace) -> Value {
     let query = "SELECT meta FROM $k.pgoutbox_state WHERE kind = 'lease' ALLOW FILTERING";
     let (lease,) = keyspace.rows::<(String,)>(query).await.remove(0);
     serde_json::from_str::<Value>(&lease).unwrap()["resend"].take()
+}
+
+async fn stored_token(keyspace: &Keyspace) -> StoredToken {
+    let query = "SELECT meta FROM $k.pgoutbox_state WHERE kind = 'token' ALLOW FILTERING";
+    let (json,) = keyspace.rows::<(String,)>(query).await.remove(0);
+    StoredToken::from_json(&json)
 }
 
 /// Returns an `INSERT` statement for each row in the keyspace.

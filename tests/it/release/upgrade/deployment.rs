@@ -12,7 +12,7 @@ use tokio_postgres::error::SqlState;
 
 use super::release::{Mode, Release};
 use super::unfinished_work::{self, UnfinishedWork};
-use super::{renamed_key, stored_schedule};
+use super::{member, renamed_key, stored_schedule};
 use crate::checker::{Event, History, Report, Workload, judge_topics, read_all_committed};
 use crate::support::{
     Cluster, Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers, list_parked,
@@ -44,6 +44,8 @@ pub(super) struct Deployment {
     pub(super) has_schedule: bool,
     /// The number of shards, which is 1 for an ordinary relay.
     pub(super) shards: u16,
+    /// Whether the relay is the [`member`] of a directory, which has its own tables and events.
+    pub(super) is_member: bool,
 }
 
 impl Deployment {
@@ -71,6 +73,7 @@ impl Deployment {
             has_renamed_key: false,
             has_schedule: false,
             shards: 1,
+            is_member: false,
         }
     }
 
@@ -136,6 +139,9 @@ impl Deployment {
 
     /// Returns the SQL that inserts the seed in one transaction.
     pub(super) fn seed_sql(&self) -> String {
+        if self.is_member {
+            return member::seed_sql();
+        }
         match self.unfinished_work {
             Some(_) => format!("{SEED_SQL}{}", unfinished_work::SEED_SQL),
             None => SEED_SQL.to_owned(),

@@ -13,20 +13,21 @@
 //!   stores its writer's transaction ID to detect a restore.
 //! - `${yesterday}` replaces every date. If the release writes receipts, the seed's creation date
 //!   is kept, because the receipts contain a digest of the creation time.
+//! - `${tomorrow}` is the date until which a table waits for its grant, so that it still waits.
+//! - `${statistics_period}` identifies the server's counts of deleted rows since their last reset.
 //! - The others are names, OIDs and transaction IDs: see [`server_identifiers`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::Command;
 
-use pgoutbox::internals::lsn::Lsn;
 use regex::{Captures, NoExpand, Regex};
 use uuid::Uuid;
 
 use super::deployment::Deployment;
 use super::release::Mode;
-use super::stored_schedule;
-use crate::support::{Database, Server, run_to_end};
+use super::{member, stored_schedule};
+use crate::support::{Database, Lsn, Server, run_to_end};
 
 /// The number of shards in the fixtures that have several.
 pub(super) const SHARDS: u16 = 2;
@@ -40,6 +41,12 @@ const RESENT_SEPARATOR: &str = "\n-- Already resent: ";
 
 /// The SQL expression that [`Deployment::seed_sql`] uses for `created_at`.
 const SEEDED_AT: &str = "now() - interval '2 days'";
+
+/// Selects the value of `${statistics_period}`, as a release computes it.
+const STATISTICS_PERIOD_QUERY: &str = "\
+SELECT hashtext(concat(extract(epoch FROM pg_stat_get_db_stat_reset_time(oid)), '/',
+                       extract(epoch FROM (pg_stat_get_archiver()).stats_reset)))
+FROM pg_database WHERE datname = current_database()";
 
 /// PostgreSQL's WAL starts after the first 16 MiB, so no real LSN is smaller. A smaller position is
 /// the counter that a polling relay uses in place of an LSN, which is the same on every server.
@@ -83,7 +90,6 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     }
 
     // Determine this server's value for each placeholder.
-    let yesterday = sql.value("SELECT current_date - 1").await.unwrap();
     let mut values = server_identifiers(deployment).await;
     let xmax = |snapshot: &str| snapshot.split(':').nth(1).unwrap().to_owned();
     for (name, value) in [
@@ -91,7 +97,9 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
         ("after_seed_xid", xmax(&after)),
         ("before_seed", before),
         ("after_seed", after),
-        ("yesterday", yesterday),
+        ("yesterday", sql.value("SELECT current_date - 1").await.unwrap()),
+        ("tomorrow", sql.value("SELECT current_date + 1").await.unwrap()),
+        ("statistics_period", sql.value(STATISTICS_PERIOD_QUERY).await.unwrap()),
     ] {
         values.insert(name.to_owned(), value);
     }
@@ -112,12 +120,20 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     serde_json::from_str(resent).unwrap()
 }
 
-/// Creates the slot of each shard. All of them get the same position.
+/// Creates the slot of each shard. All of them get the same tagged position, as a relay leaves it.
+/// At any other position past the stored one, the slot would count as moved by another client.
 async fn create_slots(deployment: &Deployment) {
     let sql = deployment.database.sql();
     let names = deployment.slot_names();
     let (first, others) = names.split_first().unwrap();
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{first}', 'pgoutput')")).await;
+    // A slot can only advance, so write some WAL first.
+    sql.run(
+        "SET LOCAL synchronous_commit = local; SELECT pg_logical_emit_message(true, 'fixture', '')",
+    )
+    .await;
+    let tagged = "pg_current_wal_flush_lsn() - 1";
+    sql.run(&format!("SELECT pg_replication_slot_advance('{first}', {tagged})")).await;
     for other in others {
         sql.run(&format!("SELECT pg_copy_logical_replication_slot('{first}', '{other}')")).await;
     }
@@ -216,11 +232,19 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         }
     };
     state = regex(r"\b(\d{4}-\d\d-\d\d)([T ])").replace_all(&state, date_placeholder).into_owned();
+    state = regex(r#"("grant_wait": \{\s*"until": ")\$\{yesterday\}[^"]+"#)
+        .replace_all(&state, "${1}$${tomorrow}T12:00:00Z")
+        .into_owned();
+    state = regex(r#""period": -?\d+"#)
+        .replace_all(&state, NoExpand(r#""period": ${statistics_period}"#))
+        .into_owned();
 
     // A polling relay stores which process owns the outbox, with its host name and boot ID. Replace
     // those with fixed values.
     let other_machine = format!(" on example, process {}", Uuid::nil());
     state = regex(r" on \S+, process [0-9a-f-]+").replace_all(&state, other_machine).into_owned();
+    // The fix of a parked event can name the configuration, which is in a temporary directory.
+    state = regex(r" -c /[^ `]+").replace_all(&state, " -c relays").into_owned();
     // A resend stores hashes of the routes, which depend on this run's addresses. Remove them, so
     // that the resumed resend treats the routes as unchanged.
     state = regex(r#""routes": \[[\d,\s]+\]"#).replace_all(&state, r#""routes": []"#).into_owned();
@@ -263,10 +287,22 @@ async fn server_identifiers(deployment: &Deployment) -> BTreeMap<String, String>
         }
     }
 
+    for table in member::OTHER_TABLES {
+        let query = format!(
+            "SELECT prrelid, oid FROM pg_publication_rel WHERE prrelid = to_regclass('{table}')"
+        );
+        // Only a member has these tables.
+        let Some(row) = sql.rows(&query).await.pop() else { continue };
+        for (name, value) in ["oid", "publication_rel_oid"].into_iter().zip(row) {
+            values.insert(format!("{table}_{name}"), value.unwrap());
+        }
+    }
+
     for (index, slot) in deployment.slot_names().into_iter().enumerate() {
         let query = format!(
             "SELECT publication.oid, publication.xmin, member.oid FROM pg_publication AS publication
-             JOIN pg_publication_rel AS member ON prpubid = publication.oid WHERE pubname = '{slot}'"
+             JOIN pg_publication_rel AS member ON prpubid = publication.oid
+             WHERE pubname = '{slot}' AND prrelid = 'outbox'::regclass"
         );
         // The names of a shard's placeholders end with its index.
         let mut suffix = String::new();
@@ -297,7 +333,11 @@ async fn base_lsn(database: &Database) -> u64 {
 
 fn fixture_path(deployment: &Deployment) -> String {
     let mode = deployment.mode.name();
-    let variant = if deployment.shards > 1 { "-shards" } else { "" };
+    let variant = match deployment {
+        Deployment { is_member: true, .. } => "-member",
+        Deployment { shards: 2.., .. } => "-shards",
+        _ => "",
+    };
     deployment.release.fixture_path(&format!("{mode}{variant}.sql"))
 }
 

@@ -1,12 +1,12 @@
 //! Records the upgrade fixtures in `tests/upgrade`. It runs one released binary, stops it with
-//! work unfinished, and saves its schema and state. The tests in `stored.rs` and `cassandra.rs`
-//! load these fixtures, and check that the current binary resumes from them.
+//! work unfinished, and saves its schema and state. The tests in `stored.rs`, `cassandra.rs` and
+//! `member.rs` load these fixtures, and check that the current binary resumes from them.
 
 use super::deployment::Deployment;
 use super::release::{Mode, Release};
 use super::stored_pause::StoredPause;
 use super::unfinished_work::UnfinishedWork;
-use super::{cassandra, fixture};
+use super::{cassandra, fixture, member};
 use crate::support::Server;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,6 +27,15 @@ async fn cassandra_fixtures_are_recorded() {
     let release = Release::selected_for_recording();
     if release.has_full_fixtures() {
         cassandra::record(release).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes to tests/upgrade: dev/test-upgrade record"]
+async fn member_fixtures_are_recorded() {
+    let release = Release::selected_for_recording();
+    if release.has_members() {
+        member::record(release).await;
     }
 }
 

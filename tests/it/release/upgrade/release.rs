@@ -13,12 +13,15 @@
 //! | `d0cc09b1` | Pauses and the column history |
 //! | `f3683194` | The list of instances |
 //! | `fa2b59475` | Fixtures with a schedule table, with shards and for Cassandra |
+//! | `971bd4f87` | Directories of relays, the token, the salt, held tables, waits for a grant and erased events |
 //!
 //! Commit hashes have no order, so the methods express "later than release X" as "has the feature
 //! that X added, but is not X".
 
 use std::env;
 use std::path::PathBuf;
+
+use crate::common::REPOSITORY;
 
 /// A release, identified by its commit hash in `tests/upgrade/releases.txt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +42,7 @@ impl Release {
     const LAST_WITHOUT_PAUSE: Self = Self("3f6b1437");
     const LAST_WITHOUT_INSTANCE_LIST: Self = Self("d0cc09b1");
     const LAST_WITHOUT_FULL_FIXTURES: Self = Self("f3683194");
+    const LAST_WITHOUT_MEMBERS: Self = Self("fa2b59475");
 
     /// Returns all releases, oldest first.
     fn all() -> impl DoubleEndedIterator<Item = Self> {
@@ -64,6 +68,11 @@ impl Release {
     /// Returns the releases for which [`Self::has_full_fixtures`] holds, oldest first.
     pub(super) fn all_with_full_fixtures() -> impl Iterator<Item = Self> {
         Self::all().filter(|release| release.has_full_fixtures())
+    }
+
+    /// Returns the releases for which [`Self::has_members`] holds, oldest first.
+    pub(super) fn all_with_members() -> impl Iterator<Item = Self> {
+        Self::all().filter(|release| release.has_members())
     }
 
     pub(super) fn supports(self, mode: Mode) -> bool {
@@ -104,6 +113,22 @@ impl Release {
         self.has_pauses() && !earlier.contains(&self)
     }
 
+    /// Returns whether the release can run a directory of relays, and has a fixture of a member.
+    pub(super) fn has_members(self) -> bool {
+        self.has_full_fixtures() && self != Self::LAST_WITHOUT_MEMBERS
+    }
+
+    /// Returns whether the release generates an HTTP token, which came in the same release as
+    /// members.
+    pub(super) fn has_token(self) -> bool {
+        self.has_members()
+    }
+
+    /// Returns whether the release can erase events, which came in the same release as members.
+    pub(super) fn has_erasure(self) -> bool {
+        self.has_members()
+    }
+
     /// Returns the path of the release's binary, which `dev/test-upgrade` builds.
     pub(super) fn binary(self) -> PathBuf {
         let directory = env::var_os("PGOUTBOX_RELEASES");
@@ -113,7 +138,7 @@ impl Release {
 
     /// Returns the path of the release's fixture whose name ends with `suffix`, such as `wal.sql`.
     pub(super) fn fixture_path(self, suffix: &str) -> String {
-        format!("{}/tests/upgrade/{}-{suffix}", env!("CARGO_MANIFEST_DIR"), self.0)
+        format!("{REPOSITORY}/tests/upgrade/{}-{suffix}", self.0)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Tests that the recorded state of each release opens whole, and that the current binary then
 //! delivers its parked events. No released binary runs.
 //!
-//! `fixture::load` restores a recorded state. The newer releases have also left a [`StoredPause`]
-//! and a [`StoredHistory`] in theirs, and [scheduled events](stored_schedule). The slot of an
-//! ordinary relay has the name of its database.
+//! `fixture::load` restores a recorded state. The newer releases have also left a [`StoredPause`],
+//! a [`StoredHistory`] and a [`StoredToken`] in theirs, and [scheduled events](stored_schedule).
+//! The slot of an ordinary relay has the name of its database.
 
 use serde_json::Value;
 
@@ -11,6 +11,7 @@ use super::deployment::{Deployment, SEEDED_SHIPMENTS, run_successfully, traced_s
 use super::release::{Mode, Release};
 use super::renamed_key::StoredHistory;
 use super::stored_pause::StoredPause;
+use super::stored_token::StoredToken;
 use super::unfinished_work::UnfinishedWork;
 use super::{fixture, stored_schedule};
 use crate::support::{Refusal, Relay, Server};
@@ -98,6 +99,11 @@ async fn assert_resumes_from_recorded_state(
     } else {
         None
     };
+    let token = if release.has_token() {
+        Some(StoredToken::read(&deployment.database).await)
+    } else {
+        None
+    };
     let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
     if release == Release::FIRST {
@@ -114,6 +120,9 @@ async fn assert_resumes_from_recorded_state(
     }
     let mut relays = deployment.start_current().await;
     deployment.wait_for_orders(&history);
+    if let Some(token) = &token {
+        token.wait_accepted(deployment.current_settings.http_port(), "/status").await;
+    }
     if let Some(pause) = &pause {
         for relay in &mut relays {
             pause.assert_obeyed(relay, deployment.unfinished_work.as_ref().unwrap()).await;

@@ -42,7 +42,7 @@ async fn a_pause_lasts_through_an_upgrade_and_a_rollback(mut scenario: Scenario)
 fn with_second_sink(settings: Settings) -> Settings {
     let routes = json!([{"match": {"aggregate_type": "other"}, "sink": "other"}, {"sink": "out"}]);
     settings
-        .with("sinks.other", json!({"null": {}}))
+        .with("sinks.other", json!({"stdout": {}}))
         .with("routes", routes)
         .with("monitor.interval", "300ms")
 }

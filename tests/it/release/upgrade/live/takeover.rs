@@ -57,8 +57,7 @@ async fn in_a_rolling_rollback(mut scenario: Scenario) {
 }
 
 /// The release cannot read the second table, and the current binary must not skip that table's
-/// rows. The release notes such a table under the key `held` of its progress, which is JSON in the
-/// column `polled`.
+/// rows. The release pins such a table in its registry, which is JSON in the column `resend`.
 async fn with_an_unreadable_table(mut scenario: Scenario) {
     scenario.set_tables(json!(["app.outbox*"]));
     let mut old = init_and_start_release(&mut scenario).await;
@@ -67,7 +66,9 @@ async fn with_an_unreadable_table(mut scenario: Scenario) {
     scenario.insert_events("outbox", "live", 11..=20).await;
     old.wait_printed(20).await;
     scenario.stop(old, "TERM").await;
-    scenario.wait_until_true("SELECT bool_or(polled::jsonb ? 'held') FROM pgoutbox.relay").await;
+    scenario
+        .wait_until_true("SELECT bool_or(resend @? '$.tables.*.pin') FROM pgoutbox.relay")
+        .await;
     scenario.run_sql("GRANT SELECT ON app.outbox2 TO $name").await;
     // The 10 events that the release delivered while the second table was unreadable may be sent
     // again.

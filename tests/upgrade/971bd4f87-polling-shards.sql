@@ -1,0 +1,1379 @@
+-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.
+CREATE SCHEMA pgoutbox;
+CREATE TABLE pgoutbox.audit (
+    relay text NOT NULL COLLATE pg_catalog."C",
+    accounted_until timestamp with time zone,
+    expired_before timestamp with time zone,
+    cursors text
+);
+COMMENT ON TABLE pgoutbox.audit IS 'pgoutbox: the progress of the receipt audit';
+CREATE TABLE pgoutbox.parked (
+    slot text NOT NULL,
+    commit_lsn pg_lsn NOT NULL,
+    ordinal bigint NOT NULL,
+    id text NOT NULL,
+    fate text NOT NULL,
+    sink text,
+    destination text NOT NULL,
+    key text[],
+    aggregate_id text,
+    event_type text,
+    code text,
+    reason text,
+    fix text,
+    class text,
+    attempts bigint DEFAULT 0 NOT NULL,
+    first_tried_at timestamp with time zone,
+    last_tried_at timestamp with time zone,
+    committed_at timestamp with time zone NOT NULL,
+    parked_at timestamp with time zone DEFAULT now() NOT NULL,
+    skipped_at timestamp with time zone,
+    skipped_by text,
+    skip_reason text,
+    xid bigint NOT NULL,
+    table_schema text NOT NULL,
+    table_name text NOT NULL,
+    column_names text[] NOT NULL,
+    column_types bigint[] NOT NULL,
+    column_values text[] NOT NULL,
+    column_lengths bigint[],
+    is_escaped boolean NOT NULL,
+    size bigint NOT NULL,
+    id_hash bigint NOT NULL,
+    unit_hash bigint NOT NULL,
+    CONSTRAINT parked_fate_check CHECK ((fate = ANY (ARRAY['parked'::text, 'halted'::text, 'dead'::text, 'skipped'::text])))
+);
+COMMENT ON TABLE pgoutbox.parked IS 'pgoutbox: events that could not be delivered yet; see `pgoutbox parked`';
+CREATE TABLE pgoutbox.receipts (
+    relay text NOT NULL COLLATE pg_catalog."C",
+    table_oid bigint NOT NULL,
+    table_name text NOT NULL COLLATE pg_catalog."C",
+    written_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    number bigint NOT NULL,
+    oldest_created timestamp with time zone,
+    newest_created timestamp with time zone,
+    settled_from timestamp with time zone NOT NULL,
+    outcomes bytea NOT NULL,
+    details bytea NOT NULL,
+    keys bytea NOT NULL
+);
+ALTER TABLE ONLY pgoutbox.receipts ALTER COLUMN details SET STORAGE EXTERNAL;
+ALTER TABLE ONLY pgoutbox.receipts ALTER COLUMN keys SET STORAGE EXTERNAL;
+COMMENT ON TABLE pgoutbox.receipts IS 'pgoutbox: the outcome of each event; see `pgoutbox trace`';
+ALTER TABLE pgoutbox.receipts ALTER COLUMN number ADD GENERATED ALWAYS AS IDENTITY (
+    SEQUENCE NAME pgoutbox.receipts_number_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1
+);
+CREATE TABLE pgoutbox.relay (
+    slot text NOT NULL,
+    system_identifier text NOT NULL,
+    timeline bigint NOT NULL,
+    created_lsn pg_lsn NOT NULL,
+    created_at timestamp with time zone,
+    updated_at timestamp with time zone DEFAULT now() NOT NULL,
+    slot_limit pg_lsn,
+    published_from pg_snapshot,
+    published_to pg_snapshot,
+    published_at timestamp with time zone,
+    published_of text,
+    home oid DEFAULT 'pgoutbox.relay'::regclass,
+    epoch bigint DEFAULT 0 NOT NULL,
+    polled text,
+    held_by text,
+    held_until timestamp with time zone,
+    resend jsonb,
+    format integer DEFAULT 1 NOT NULL,
+    probe_epoch bigint
+);
+COMMENT ON TABLE pgoutbox.relay IS 'pgoutbox: one row a slot that was created or adopted; delete it only to begin afresh';
+CREATE TABLE pgoutbox.scheduled_outbox (
+    id uuid DEFAULT gen_random_uuid() NOT NULL,
+    aggregate_type text NOT NULL,
+    aggregate_id text NOT NULL,
+    type text NOT NULL,
+    payload jsonb,
+    dropped_6 integer,
+    dropped_7 integer,
+    dropped_8 integer,
+    deliver_at timestamp with time zone NOT NULL,
+    error text,
+    schedule_id bigint NOT NULL,
+    schedule_created_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    schedule_retry_at timestamp with time zone
+)
+WITH (autovacuum_vacuum_scale_factor='0.02', vacuum_index_cleanup='on');
+COMMENT ON TABLE pgoutbox.scheduled_outbox IS 'Scheduled events for public.outbox';
+ALTER TABLE pgoutbox.scheduled_outbox ALTER COLUMN schedule_id ADD GENERATED ALWAYS AS IDENTITY (
+    SEQUENCE NAME pgoutbox.scheduled_outbox_schedule_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1
+);
+CREATE TABLE pgoutbox.unaccounted (
+    relay text NOT NULL COLLATE pg_catalog."C",
+    table_oid bigint NOT NULL,
+    table_name text NOT NULL COLLATE pg_catalog."C",
+    key bytea NOT NULL,
+    id text NOT NULL,
+    id_column text NOT NULL,
+    created_at timestamp with time zone,
+    found_at timestamp with time zone DEFAULT now() NOT NULL
+);
+COMMENT ON TABLE pgoutbox.unaccounted IS 'pgoutbox: published rows without a receipt; see `pgoutbox audit`';
+CREATE TABLE public.outbox (
+    id uuid DEFAULT gen_random_uuid() NOT NULL,
+    aggregate_type text NOT NULL,
+    aggregate_id text NOT NULL,
+    type text NOT NULL,
+    payload jsonb,
+    created_at timestamp with time zone DEFAULT now() NOT NULL,
+    seq bigint NOT NULL,
+    xid xid8 DEFAULT pg_current_xact_id() NOT NULL
+);
+ALTER TABLE public.outbox ALTER COLUMN seq ADD GENERATED BY DEFAULT AS IDENTITY (
+    SEQUENCE NAME public.outbox_seq_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1
+);
+ALTER TABLE ONLY pgoutbox.audit
+    ADD CONSTRAINT audit_pkey PRIMARY KEY (relay);
+ALTER TABLE ONLY pgoutbox.parked
+    ADD CONSTRAINT parked_pkey PRIMARY KEY (slot, commit_lsn, ordinal, id_hash);
+ALTER TABLE ONLY pgoutbox.receipts
+    ADD CONSTRAINT receipts_pkey PRIMARY KEY (relay, table_oid, table_name, written_at, number);
+ALTER TABLE ONLY pgoutbox.relay
+    ADD CONSTRAINT relay_pkey PRIMARY KEY (slot);
+ALTER TABLE ONLY pgoutbox.scheduled_outbox
+    ADD CONSTRAINT scheduled_outbox_pkey PRIMARY KEY (schedule_id);
+ALTER TABLE ONLY pgoutbox.unaccounted
+    ADD CONSTRAINT unaccounted_pkey PRIMARY KEY (relay, table_oid, key);
+ALTER TABLE ONLY public.outbox
+    ADD CONSTRAINT outbox_pkey PRIMARY KEY (id);
+CREATE INDEX parked_unit ON pgoutbox.parked USING btree (slot, unit_hash, commit_lsn, ordinal);
+CREATE INDEX scheduled_outbox_aggregate_id_idx ON pgoutbox.scheduled_outbox USING btree (aggregate_id);
+CREATE INDEX scheduled_outbox_deliver_at_schedule_id_idx ON pgoutbox.scheduled_outbox USING btree (deliver_at, schedule_id) WHERE (error IS NULL);
+CREATE INDEX scheduled_outbox_id_idx ON pgoutbox.scheduled_outbox USING btree (id);
+CREATE INDEX scheduled_outbox_schedule_retry_at_idx ON pgoutbox.scheduled_outbox USING btree (schedule_retry_at) WHERE (error IS NOT NULL);
+CREATE INDEX outbox_xid_seq_idx ON public.outbox USING btree (xid, seq);
+GRANT USAGE ON SCHEMA pgoutbox TO ${name};
+GRANT SELECT,INSERT,DELETE,UPDATE ON TABLE pgoutbox.audit TO ${name};
+GRANT SELECT,INSERT,DELETE,UPDATE ON TABLE pgoutbox.parked TO ${name};
+GRANT SELECT,INSERT,DELETE,UPDATE ON TABLE pgoutbox.receipts TO ${name};
+GRANT SELECT,INSERT,UPDATE ON TABLE pgoutbox.relay TO ${name};
+GRANT SELECT,DELETE,UPDATE ON TABLE pgoutbox.scheduled_outbox TO ${name};
+GRANT SELECT ON SEQUENCE pgoutbox.scheduled_outbox_schedule_id_seq TO ${name};
+GRANT SELECT,INSERT,DELETE,UPDATE ON TABLE pgoutbox.unaccounted TO ${name};
+GRANT SELECT,INSERT ON TABLE public.outbox TO ${name};
+ALTER TABLE pgoutbox.scheduled_outbox DROP dropped_6;
+ALTER TABLE pgoutbox.scheduled_outbox DROP dropped_7;
+ALTER TABLE pgoutbox.scheduled_outbox DROP dropped_8;
+
+-- State
+INSERT INTO pgoutbox.audit OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.audit, $rows$[]$rows$);
+INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.parked, $rows$[
+    {
+        "id": "00000000-0000-0000-0000-000000000112",
+        "fix": "`kafka-configs.sh --bootstrap-server ${brokers} --alter --entity-type topics --entity-name ${topics}payment --add-config max.message.bytes=18875392`",
+        "key": [
+            "payment",
+            "a-1"
+        ],
+        "xid": ${seed_xid},
+        "code": "MSG_SIZE_TOO_LARGE",
+        "fate": "parked",
+        "sink": "events",
+        "size": 363,
+        "slot": "${slot_1}",
+        "class": "poison",
+        "reason": "an event of 139 bytes exceeds the size limit of 64 bytes for topic `${topics}payment` (`max.message.bytes`)",
+        "id_hash": 7045990321347540052,
+        "ordinal": 65,
+        "attempts": 1,
+        "parked_at": "${yesterday}T13:02:49.523328+00:00",
+        "unit_hash": 3567586582936165985,
+        "commit_lsn": "0/2",
+        "event_type": "seeded",
+        "is_escaped": false,
+        "skipped_at": null,
+        "skipped_by": null,
+        "table_name": "outbox",
+        "destination": "${topics}payment",
+        "skip_reason": null,
+        "aggregate_id": "a-1",
+        "column_names": [
+            "id",
+            "aggregate_type",
+            "aggregate_id",
+            "type",
+            "payload",
+            "created_at",
+            "seq",
+            "xid"
+        ],
+        "column_types": [
+            2950,
+            25,
+            25,
+            25,
+            3802,
+            1184,
+            20,
+            5069
+        ],
+        "committed_at": "2027-01-08T13:02:38.869188+00:00",
+        "table_schema": "public",
+        "column_values": [
+            "00000000-0000-0000-0000-000000000112",
+            "payment",
+            "a-1",
+            "seeded",
+            "{\"n\": 112}",
+            "2027-01-08 13:02:38.869188+00",
+            "112",
+            "${seed_xid}"
+        ],
+        "last_tried_at": "${yesterday}T13:02:39.499053+00:00",
+        "column_lengths": null,
+        "first_tried_at": "${yesterday}T13:02:39.499053+00:00"
+    },
+    {
+        "id": "00000000-0000-0000-0000-000000000111",
+        "fix": "`kafka-configs.sh --bootstrap-server ${brokers} --alter --entity-type topics --entity-name ${topics}payment --add-config max.message.bytes=18875392`",
+        "key": [
+            "payment",
+            "a-2"
+        ],
+        "xid": ${seed_xid},
+        "code": "MSG_SIZE_TOO_LARGE",
+        "fate": "parked",
+        "sink": "events",
+        "size": 363,
+        "slot": "${slot_0}",
+        "class": "poison",
+        "reason": "an event of 139 bytes exceeds the size limit of 64 bytes for topic `${topics}payment` (`max.message.bytes`)",
+        "id_hash": 6127599902831605187,
+        "ordinal": 45,
+        "attempts": 1,
+        "parked_at": "${yesterday}T13:02:49.604203+00:00",
+        "unit_hash": 3571840309034999964,
+        "commit_lsn": "0/2",
+        "event_type": "seeded",
+        "is_escaped": false,
+        "skipped_at": null,
+        "skipped_by": null,
+        "table_name": "outbox",
+        "destination": "${topics}payment",
+        "skip_reason": null,
+        "aggregate_id": "a-2",
+        "column_names": [
+            "id",
+            "aggregate_type",
+            "aggregate_id",
+            "type",
+            "payload",
+            "created_at",
+            "seq",
+            "xid"
+        ],
+        "column_types": [
+            2950,
+            25,
+            25,
+            25,
+            3802,
+            1184,
+            20,
+            5069
+        ],
+        "committed_at": "2027-01-08T13:02:38.869188+00:00",
+        "table_schema": "public",
+        "column_values": [
+            "00000000-0000-0000-0000-000000000111",
+            "payment",
+            "a-2",
+            "seeded",
+            "{\"n\": 111}",
+            "2027-01-08 13:02:38.869188+00",
+            "111",
+            "${seed_xid}"
+        ],
+        "last_tried_at": "${yesterday}T13:02:39.562035+00:00",
+        "column_lengths": null,
+        "first_tried_at": "${yesterday}T13:02:39.562035+00:00"
+    },
+    {
+        "id": "00000000-0000-0000-0000-000000000113",
+        "fix": null,
+        "key": [
+            "payment",
+            "a-2"
+        ],
+        "xid": ${seed_xid},
+        "code": null,
+        "fate": "parked",
+        "sink": "events",
+        "size": 363,
+        "slot": "${slot_0}",
+        "class": null,
+        "reason": null,
+        "id_hash": -5119971997523293666,
+        "ordinal": 46,
+        "attempts": 0,
+        "parked_at": "${yesterday}T13:02:49.604203+00:00",
+        "unit_hash": 3571840309034999964,
+        "commit_lsn": "0/2",
+        "event_type": "seeded",
+        "is_escaped": false,
+        "skipped_at": null,
+        "skipped_by": null,
+        "table_name": "outbox",
+        "destination": "${topics}payment",
+        "skip_reason": null,
+        "aggregate_id": "a-2",
+        "column_names": [
+            "id",
+            "aggregate_type",
+            "aggregate_id",
+            "type",
+            "payload",
+            "created_at",
+            "seq",
+            "xid"
+        ],
+        "column_types": [
+            2950,
+            25,
+            25,
+            25,
+            3802,
+            1184,
+            20,
+            5069
+        ],
+        "committed_at": "2027-01-08T13:02:38.869188+00:00",
+        "table_schema": "public",
+        "column_values": [
+            "00000000-0000-0000-0000-000000000113",
+            "payment",
+            "a-2",
+            "seeded",
+            "{\"n\": 113}",
+            "2027-01-08 13:02:38.869188+00",
+            "113",
+            "${seed_xid}"
+        ],
+        "last_tried_at": null,
+        "column_lengths": null,
+        "first_tried_at": null
+    },
+    {
+        "id": "00000000-0000-0000-0000-000000000116",
+        "fix": "check the receiver's log; the relay keeps retrying",
+        "key": null,
+        "xid": ${seed_xid},
+        "code": "HTTP_503",
+        "fate": "parked",
+        "sink": "hooks",
+        "size": 357,
+        "slot": "${slot_0}",
+        "class": "transient {\"attempts\":1,\"code\":\"HTTP_422\",\"destination\":\"/dead\",\"reason\":\"`http://127.0.0.1:46661` responded with 422 Unprocessable Entity (HTTP_422)\"}",
+        "reason": "`http://127.0.0.1:46661` responded with 503 Service Unavailable",
+        "id_hash": -9167712744088086134,
+        "ordinal": 49,
+        "attempts": 12,
+        "parked_at": "${yesterday}T13:02:49.106005+00:00",
+        "unit_hash": 722814637761167666,
+        "commit_lsn": "0/2",
+        "event_type": "leftover",
+        "is_escaped": false,
+        "skipped_at": null,
+        "skipped_by": null,
+        "table_name": "outbox",
+        "destination": "/dead",
+        "skip_reason": null,
+        "aggregate_id": "r-1",
+        "column_names": [
+            "id",
+            "aggregate_type",
+            "aggregate_id",
+            "type",
+            "payload",
+            "created_at",
+            "seq",
+            "xid"
+        ],
+        "column_types": [
+            2950,
+            25,
+            25,
+            25,
+            3802,
+            1184,
+            20,
+            5069
+        ],
+        "committed_at": "2027-01-08T13:02:38.869188+00:00",
+        "table_schema": "public",
+        "column_values": [
+            "00000000-0000-0000-0000-000000000116",
+            "complaint",
+            "r-1",
+            "leftover",
+            "{\"n\": 116}",
+            "2027-01-08 13:02:38.869188+00",
+            "116",
+            "${seed_xid}"
+        ],
+        "last_tried_at": "${yesterday}T13:02:50.606811+00:00",
+        "column_lengths": null,
+        "first_tried_at": "${yesterday}T13:02:38.924728+00:00"
+    }
+]$rows$);
+INSERT INTO pgoutbox.receipts OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.receipts, $rows$[
+    {
+        "keys": "\\x54e67fd1913dfcc33ccb",
+        "relay": "${name}",
+        "number": 1,
+        "details": "\\x000000",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:38.937458+00:00",
+        "settled_from": "${yesterday}T13:02:38.924728+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x90537a5b5233cdda3ccb",
+        "relay": "${name}",
+        "number": 2,
+        "details": "\\x000000",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:38.948739+00:00",
+        "settled_from": "${yesterday}T13:02:38.931504+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x45548504023dd9b03ccb",
+        "relay": "${name}",
+        "number": 3,
+        "details": "\\x00000100",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.116167+00:00",
+        "settled_from": "${yesterday}T13:02:39.112508+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x773937731d4f15cd3ccb",
+        "relay": "${name}",
+        "number": 4,
+        "details": "\\x00000101",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.133366+00:00",
+        "settled_from": "${yesterday}T13:02:39.121921+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xc100870130178c123ccb",
+        "relay": "${name}",
+        "number": 5,
+        "details": "\\x00000200",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e6f72646572222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.147638+00:00",
+        "settled_from": "${yesterday}T13:02:39.140462+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x7ae0d8212c2246d33ccb3e95db2e876dae313ccb6ba607f597bd972e3ccb8055f4d1b2f3936b3ccba5a3e96be8ec57463ccbba569f8f9ed9c44c3ccb01a85f65523c872a3ccbcd168d54e8df656f3ccb5fc7a51033e65b5c3ccb399da729a4e19fdd3ccbedd797f82e8b288b3ccb8767f08947903a5e3ccbf2204a6e67131be73ccbe2067c0fc723a9283ccb6d99a1d0d0cf60cb3ccbad9735c7a2ee761d3ccb9671d930485916383ccbc3fe27250f84f9973ccb3c2eea98a03318873ccb44329e068c943eb83ccb2dd302d791e391863ccb8d8095710d57bdd23ccbc3bf892f022113d13ccb5870a6b48ba95e1c3ccb9ef8175b479a3d183ccbbbd34b762b8beaf23ccb587b17fad3bf17ec3ccb9e681057485ca4c73ccbe21a25d477f937da3ccb5988d016d02439f43ccb6ef689ffb4cef78f3ccbc6cefbe9915dad5f3ccb80d7a483240d9fa33ccbe3c2b1fee64b783f3ccb1c8ca0f2e3e7b4d83ccbac8c845abe7e5d593ccbe378d0d8f1147f503ccbf3a17111d520ebe03ccb9f997feaee4c73d43ccb",
+        "relay": "${name}",
+        "number": 6,
+        "details": "\\x00000102000001030000010400000105000001060000010700000108000001090000010a0000010b0000010c0000010d0000010e0000010f000001100000011100000112000001130000011400000115000001160000011700000118000001190000011a0000011b0000011c0000011d0000011e0000011f000001200000012100000122000001230000012400000125000001260000012700000128",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.16851+00:00",
+        "settled_from": "${yesterday}T13:02:39.166256+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xb74dc8c7105783ef3ccbdbc0e0daea64e0ec3ccb48ea933b836059de3ccb773fc5d6e14c7eb73ccbfb28a3ace044d9433ccb0851aebf6f5c12e63ccb139f5790327e70da3ccb070f96f3ecc6cbb03ccbb76baed3a7013cd03ccb5f25df0d2ae5ad753ccb5634b6b55b3b682e3ccbae493d4b69d3cad13ccbc4a033afc781b9d03ccb03eada28dcffc5ea3ccb2892dbddee59380a3ccb904821f7b3a9a29d3ccbf403259804a9e6f53ccb02ba7c90e0afcb553ccba975dec7f71cde343ccb7c4dc595b251fefe3ccbce5b258fd23649f43ccb444eab2f671ab9643ccb0ea16d4835f857743ccbb9aad04dc9dd170d3ccb52d4eb7207be86343ccb7255d449294ed1023ccb6f1f49ff86b301013ccb3fee092f3245657b3ccbf7e3a03de185efdd3ccb880a106d43e941c13ccb025959a5bb18140b3ccbc357c162c2429c063ccb2eea03d5db03e9a33ccb2e5d5aac0f6101b73ccb59e0b79ad83946433ccb5b6cdab8698766c83ccb15a78263cad68be33ccbdd6e7d45d72c6c5c3ccbcf501761cb0c51dc3ccbd35cf008e1be21043ccb9953dc827666987f3ccb7f68a1d68dfd77113ccbd749d3cf688cf98a3ccb1166ba70d9b92a343ccb80de40a420633a8f3ccb03f4c4dd582b917d3ccb27ae4e6742421a773ccb7be4a81a288c83fb3ccb916c19d2772d14893ccbd2af84d97762d8a93ccb3bdbb3295dd559d13ccb4fc7f30e7e44a7173ccbe3a51ec19e0cecb43ccb92b8b3b97526ead33ccb84b546dbaca289b63ccb7db5849663bd9cc53ccb39e6e3f1b03e6e383ccb3f4ba380ed45c8863ccb3a387e1c0358247c3ccb",
+        "relay": "${name}",
+        "number": 7,
+        "details": "\\x000001290000012a0000012b0000012c0000012d0000012e0000012f000001300000013100000132000001330000013400000135000001360000013700000138000001390000013a0000013b0000013c0000013d0000013e0000013f000001400000014100000142000001430000014400000145000001460000014700000148000001490000014a0000014b0000014c0000014d0000014e0000014f000001500000015100000152000001530000015400000155000001560000015700000158000001590000015a0000015b0000015c0000015d0000015e0000015f00000160000001610000016200000163",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.23877+00:00",
+        "settled_from": "${yesterday}T13:02:39.237029+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xda8f9e30a55baedd3ccbbe0f09f10c9cd0013ccb550c5aa1f21c713c3ccbdb94878bf627ab903ccb",
+        "relay": "${name}",
+        "number": 8,
+        "details": "\\x00000201000002020000020300000204",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e6f72646572222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.269318+00:00",
+        "settled_from": "${yesterday}T13:02:39.257455+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xfeed75bab2e9b7e13ccb",
+        "relay": "${name}",
+        "number": 9,
+        "details": "\\x00000300",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e6f72646572222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.310116+00:00",
+        "settled_from": "${yesterday}T13:02:39.306598+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x78d9dc1fa9e09fcf3ccb",
+        "relay": "${name}",
+        "number": 10,
+        "details": "\\x00000301",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e6f72646572222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.540277+00:00",
+        "settled_from": "${yesterday}T13:02:39.539677+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xa7ca045ae421c99e3ccb",
+        "relay": "${name}",
+        "number": 11,
+        "details": "\\x00000302",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e6f72646572222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.576729+00:00",
+        "settled_from": "${yesterday}T13:02:39.56935+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x84cee21f9615a63c3ccbf82f62850b81a76e3ccb",
+        "relay": "${name}",
+        "number": 12,
+        "details": "\\x0000030300070304",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e6f72646572222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d7d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:39.618491+00:00",
+        "settled_from": "${yesterday}T13:02:39.586605+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x54e67fd1913dfcc33ccb",
+        "relay": "${name}",
+        "number": 13,
+        "details": "\\x000000",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473222c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:50.329377+00:00",
+        "settled_from": "${yesterday}T13:02:50.328507+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xfb28a3ace044d9433ccb",
+        "relay": "${name}",
+        "number": 14,
+        "details": "\\x00000164",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:54.324627+00:00",
+        "settled_from": "${yesterday}T13:02:54.318319+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x3e95db2e876dae313ccb",
+        "relay": "${name}",
+        "number": 15,
+        "details": "\\x00000165",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:54.362076+00:00",
+        "settled_from": "${yesterday}T13:02:54.361143+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x5634b6b55b3b682e3ccb",
+        "relay": "${name}",
+        "number": 16,
+        "details": "\\x00000166",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:54.506406+00:00",
+        "settled_from": "${yesterday}T13:02:54.498619+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xba569f8f9ed9c44c3ccb",
+        "relay": "${name}",
+        "number": 17,
+        "details": "\\x00000167",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:54.589394+00:00",
+        "settled_from": "${yesterday}T13:02:54.587624+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xf403259804a9e6f53ccb",
+        "relay": "${name}",
+        "number": 18,
+        "details": "\\x00000168",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:54.730088+00:00",
+        "settled_from": "${yesterday}T13:02:54.728251+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x399da729a4e19fdd3ccb",
+        "relay": "${name}",
+        "number": 19,
+        "details": "\\x00000169",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:54.777449+00:00",
+        "settled_from": "${yesterday}T13:02:54.776729+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\x0ea16d4835f857743ccb",
+        "relay": "${name}",
+        "number": 20,
+        "details": "\\x0000016a",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:54.964626+00:00",
+        "settled_from": "${yesterday}T13:02:54.962077+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xe2067c0fc723a9283ccb",
+        "relay": "${name}",
+        "number": 21,
+        "details": "\\x0000016b",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:55.001811+00:00",
+        "settled_from": "${yesterday}T13:02:55.001214+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    },
+    {
+        "keys": "\\xf7e3a03de185efdd3ccb",
+        "relay": "${name}",
+        "number": 22,
+        "details": "\\x0000016c",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e34393732353934662e736869706d656e74222c22636c7573746572223a7b226964223a224379385572787765596b616b436767634a534d687877222c2262726f6b6572735f646967657374223a2238313235666661346161623839663034227d2c22766961223a22726573656e64227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T13:02:55.149025+00:00",
+        "settled_from": "${yesterday}T13:02:55.148275+00:00",
+        "newest_created": "2027-01-08T13:02:38.869188+00:00",
+        "oldest_created": "2027-01-08T13:02:38.869188+00:00"
+    }
+]$rows$);
+INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.relay, $rows$[
+    {
+        "home": "${relay_oid}",
+        "slot": "${slot_0}",
+        "epoch": 2,
+        "format": 1,
+        "polled": null,
+        "resend": {
+            "to": null,
+            "lsn": "${lsn:-31480}",
+            "keys": 4,
+            "only": false,
+            "rate": 5,
+            "sent": 4,
+            "waits": null,
+            "cursor": {
+                "key": -7523684078193082142,
+                "place": 42,
+                "table": "\"public\".\"outbox\""
+            },
+            "events": 40,
+            "filter": {
+                "ids": [
+                ],
+                "key": null,
+                "since": null,
+                "until": null,
+                "event_type": null,
+                "aggregate_type": "shipment"
+            },
+            "layout": {
+                "key": {
+                    "parts": [
+                        "shipment",
+                        "a-4"
+                    ],
+                    "number": -7523684078193082142
+                },
+                "table": {
+                    "oid": ${outbox_oid},
+                    "name": {
+                        "table": "outbox",
+                        "schema": "public"
+                    },
+                    "signature": "CASE num_nonnulls(\"aggregate_id\") WHEN 0 THEN hashtextextended(CASE num_nulls(\"id\") WHEN 0 THEN concat(\"id\") END, 1) ELSE hashtextextended(ROW(\"aggregate_type\", \"aggregate_id\")::text, 0) END, coalesce(\"seq\"::bigint, 0)"
+                },
+                "cursor": {
+                    "key": -7523684078193082142,
+                    "place": 42,
+                    "table": "\"public\".\"outbox\""
+                },
+                "routes": [],
+                "missing": [
+                ],
+                "started": [
+                    "\"public\".\"outbox\"",
+                    -7523684078193082142
+                ],
+                "database": "${system_identifier}/${relay_oid}",
+                "rejected": [
+                ],
+                "rerouted": null,
+                "is_lagging": false,
+                "completed_tables": [
+                ]
+            },
+            "refused": [
+            ],
+            "started": [
+                "\"public\".\"outbox\"",
+                -7523684078193082142
+            ],
+            "asked_at": "${yesterday}T13:02:53.673311Z",
+            "ended_at": null,
+            "left_out": 0,
+            "not_sent": 0,
+            "is_canceled": false
+        },
+        "held_by": null,
+        "timeline": 1,
+        "created_at": "${yesterday}T13:02:37.487677+00:00",
+        "held_until": "${yesterday}T13:02:55.163796+00:00",
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:55.162239+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": "${before_seed}",
+        "system_identifier": "${system_identifier}"
+    },
+    {
+        "home": null,
+        "slot": "${name}/token/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "{\"token\" : \"b8ad739cc59f4b2a86d4cc04dfcb2830\"}",
+        "resend": null,
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:37.852492+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
+        "slot": "${name}/scheduled_outbox/schedule/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "{\"identity\":\"${system_identifier}/${schedule_oid}\",\"columns\":{\"aggregate_id\":{\"number\":3,\"initial_default\":null},\"aggregate_type\":{\"number\":2,\"initial_default\":null},\"deliver_at\":{\"number\":9,\"initial_default\":null},\"error\":{\"number\":10,\"initial_default\":null},\"event_type\":{\"number\":4,\"initial_default\":null},\"id\":{\"number\":1,\"initial_default\":null},\"payload\":{\"number\":5,\"initial_default\":null},\"schedule_created_at\":{\"number\":12,\"initial_default\":null},\"schedule_id\":{\"number\":11,\"initial_default\":null},\"schedule_retry_at\":{\"number\":13,\"initial_default\":null},\"type\":{\"number\":4,\"initial_default\":null}},\"losses\":{}}",
+        "resend": null,
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:38.873686+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
+        "slot": "${slot_0}/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "{\"version\":2,\"epoch\":2,\"source\":\"tables\",\"position\":\"0/2\",\"progress\":{\"snapshot\":\"${after_seed}\",\"horizon\":${before_seed_xid}},\"at\":\"${yesterday} 13:02:54.448593+00\",\"round\":null,\"backfill\":null,\"owns_slot\":false,\"discards_slot\":false,\"replace_before\":\"0/0\",\"overlap_until\":\"FFFFFFFF/FFFFFFFF\",\"replaced_at\":null}",
+        "resend": {
+            "names": [
+                {
+                    "table": "outbox",
+                    "schema": "public"
+                }
+            ],
+            "shard": {
+                "of": 2,
+                "set": "${name}",
+                "index": 0,
+                "replaces": null,
+                "is_pending": false
+            },
+            "tables": {
+                "${outbox_oid}": {
+                    "key": {
+                        "column": "aggregate_id",
+                        "number": 3,
+                        "function": "hashtextextended"
+                    },
+                    "name": {
+                        "table": "outbox",
+                        "schema": "public"
+                    },
+                    "order": 7,
+                    "filter": "(COALESCE(hashtextextended(\"aggregate_id\", 0), 0) & 2147483647) % 2 = 0",
+                    "columns": {
+                        "uses": {
+                            "id": 1,
+                            "payload": 5,
+                            "created_at": 6,
+                            "event_type": 4,
+                            "aggregate_id": 3,
+                            "aggregate_type": 2
+                        },
+                        "names": {
+                            "1": [
+                                "id"
+                            ],
+                            "2": [
+                                "aggregate_type"
+                            ],
+                            "3": [
+                                "aggregate_id"
+                            ],
+                            "4": [
+                                "event_type",
+                                "type"
+                            ],
+                            "5": [
+                                "payload"
+                            ],
+                            "6": [
+                                "created_at"
+                            ],
+                            "7": [
+                                "seq"
+                            ],
+                            "8": [
+                                "xid"
+                            ]
+                        },
+                        "event_columns": {
+                            "1": 2950,
+                            "2": 25,
+                            "3": 25,
+                            "4": 25,
+                            "5": 3802
+                        },
+                        "last_original_number": 8
+                    },
+                    "horizon": {
+                        "filter": "(COALESCE(hashtextextended(\"aggregate_id\", 0), 0) & 2147483647) % 2 = 0",
+                        "columns": "id:2950/created_at:1184:6",
+                        "horizon": {
+                            "xid": ${before_seed_xid},
+                            "time": "${yesterday}T13:02:37.540464Z"
+                        }
+                    },
+                    "progress": {
+                        "horizon": ${before_seed_xid},
+                        "snapshot": "${before_seed}"
+                    },
+                    "xid_column": 8,
+                    "caught_up_xid": 0,
+                    "filter_columns": {
+                        "aggregate_id": 3
+                    }
+                }
+            },
+            "patterns": [
+            ],
+            "prefixes": [
+            ],
+            "receipts": {
+                "horizon": {
+                    "xid": ${before_seed_xid},
+                    "time": "${yesterday}T13:02:37.540464Z"
+                },
+                "timeline": null
+            },
+            "deployment": {
+                "kind": "configured",
+                "sinks": [
+                    {
+                        "kind": "kafka",
+                        "name": "events",
+                        "address_digest": "vKgfmufMFHFNSrhr"
+                    },
+                    {
+                        "kind": "http",
+                        "name": "hooks",
+                        "address_digest": "FOiPs4zhg2Uo+8fa"
+                    }
+                ],
+                "relay_name": "orders"
+            },
+            "publication": "${slot_0}"
+        },
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:55.162239+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": "b028646e993dbc614a636b5646c2fa41",
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
+        "slot": "${name}/keys/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "[{\"table\":{\"schema\":\"public\",\"table\":\"outbox\"},\"oid\":${outbox_oid},\"database\":\"${system_identifier}/${relay_oid}\",\"slot\":\"${slot_0}\",\"asked_at\":\"${yesterday}T13:02:50.053900Z\",\"to\":null,\"key\":{\"parts\":[\"refund\",\"r-1\"],\"number\":-5276397348720515354},\"destination\":\"/refunds\",\"event\":\"00000000-0000-0000-0000-000000000115\",\"place\":115,\"cause\":\"rejected\"}]",
+        "resend": null,
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:50.331326+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
+        "slot": "${name}/pause/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "{\"revision\":1799586171782,\"pauses\":[{\"sink\":\"hooks\",\"address_digest\":\"e390dcb0616ebb11\",\"other_sinks\":[],\"reason\":\"receiver upgrade\",\"operator\":\"uid 0\",\"since\":\"${yesterday}T13:02:51.782913Z\",\"until\":null}]}",
+        "resend": null,
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:51.778343+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
+        "slot": "${slot_0}/owner/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "{\"epoch\":2,\"revision\":1799586171782}",
+        "resend": null,
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:53.274715+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
+        "slot": "${slot_1}/owner/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "{\"epoch\":2,\"revision\":1799586171782}",
+        "resend": null,
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:53.286877+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
+        "slot": "${slot_1}/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "{\"version\":2,\"epoch\":2,\"source\":\"tables\",\"position\":\"0/2\",\"progress\":{\"snapshot\":\"${after_seed}\",\"horizon\":${before_seed_xid}},\"at\":\"${yesterday} 13:02:54.4707+00\",\"round\":null,\"backfill\":null,\"owns_slot\":false,\"discards_slot\":false,\"replace_before\":\"0/0\",\"overlap_until\":\"FFFFFFFF/FFFFFFFF\",\"replaced_at\":null}",
+        "resend": {
+            "names": [
+                {
+                    "table": "outbox",
+                    "schema": "public"
+                }
+            ],
+            "shard": {
+                "of": 2,
+                "set": "${name}",
+                "index": 1,
+                "replaces": null,
+                "is_pending": false
+            },
+            "tables": {
+                "${outbox_oid}": {
+                    "key": {
+                        "column": "aggregate_id",
+                        "number": 3,
+                        "function": "hashtextextended"
+                    },
+                    "name": {
+                        "table": "outbox",
+                        "schema": "public"
+                    },
+                    "order": 7,
+                    "filter": "(COALESCE(hashtextextended(\"aggregate_id\", 0), 0) & 2147483647) % 2 = 1",
+                    "columns": {
+                        "uses": {
+                            "id": 1,
+                            "payload": 5,
+                            "created_at": 6,
+                            "event_type": 4,
+                            "aggregate_id": 3,
+                            "aggregate_type": 2
+                        },
+                        "names": {
+                            "1": [
+                                "id"
+                            ],
+                            "2": [
+                                "aggregate_type"
+                            ],
+                            "3": [
+                                "aggregate_id"
+                            ],
+                            "4": [
+                                "event_type",
+                                "type"
+                            ],
+                            "5": [
+                                "payload"
+                            ],
+                            "6": [
+                                "created_at"
+                            ],
+                            "7": [
+                                "seq"
+                            ],
+                            "8": [
+                                "xid"
+                            ]
+                        },
+                        "event_columns": {
+                            "1": 2950,
+                            "2": 25,
+                            "3": 25,
+                            "4": 25,
+                            "5": 3802
+                        },
+                        "last_original_number": 8
+                    },
+                    "horizon": {
+                        "filter": "(COALESCE(hashtextextended(\"aggregate_id\", 0), 0) & 2147483647) % 2 = 1",
+                        "columns": "id:2950/created_at:1184:6",
+                        "horizon": {
+                            "xid": ${before_seed_xid},
+                            "time": "${yesterday}T13:02:37.604290Z"
+                        }
+                    },
+                    "progress": {
+                        "horizon": ${before_seed_xid},
+                        "snapshot": "${before_seed}"
+                    },
+                    "xid_column": 8,
+                    "caught_up_xid": 0,
+                    "filter_columns": {
+                        "aggregate_id": 3
+                    }
+                }
+            },
+            "patterns": [
+            ],
+            "prefixes": [
+            ],
+            "receipts": {
+                "horizon": {
+                    "xid": ${before_seed_xid},
+                    "time": "${yesterday}T13:02:37.604290Z"
+                },
+                "timeline": null
+            },
+            "deployment": {
+                "kind": "configured",
+                "sinks": [
+                    {
+                        "kind": "kafka",
+                        "name": "events",
+                        "address_digest": "vKgfmufMFHFNSrhr"
+                    },
+                    {
+                        "kind": "http",
+                        "name": "hooks",
+                        "address_digest": "FOiPs4zhg2Uo+8fa"
+                    }
+                ],
+                "relay_name": "orders"
+            },
+            "publication": "${slot_1}"
+        },
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:55.233694+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": "b028646e993dbc614a636b5646c2fa41",
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": "${relay_oid}",
+        "slot": "${slot_1}",
+        "epoch": 2,
+        "format": 1,
+        "polled": null,
+        "resend": {
+            "to": null,
+            "lsn": "${lsn:-31480}",
+            "keys": 6,
+            "only": false,
+            "rate": 5,
+            "sent": 4,
+            "waits": null,
+            "cursor": {
+                "key": -7956739636212640945,
+                "place": 49,
+                "table": "\"public\".\"outbox\""
+            },
+            "events": 60,
+            "filter": {
+                "ids": [
+                ],
+                "key": null,
+                "since": null,
+                "until": null,
+                "event_type": null,
+                "aggregate_type": "shipment"
+            },
+            "layout": {
+                "key": {
+                    "parts": [
+                        "shipment",
+                        "a-1"
+                    ],
+                    "number": -7956739636212640945
+                },
+                "table": {
+                    "oid": ${outbox_oid},
+                    "name": {
+                        "table": "outbox",
+                        "schema": "public"
+                    },
+                    "signature": "CASE num_nonnulls(\"aggregate_id\") WHEN 0 THEN hashtextextended(CASE num_nulls(\"id\") WHEN 0 THEN concat(\"id\") END, 1) ELSE hashtextextended(ROW(\"aggregate_type\", \"aggregate_id\")::text, 0) END, coalesce(\"seq\"::bigint, 0)"
+                },
+                "cursor": {
+                    "key": -7956739636212640945,
+                    "place": 49,
+                    "table": "\"public\".\"outbox\""
+                },
+                "routes": [],
+                "missing": [
+                ],
+                "started": [
+                    "\"public\".\"outbox\"",
+                    -7956739636212640945
+                ],
+                "database": "${system_identifier}/${relay_oid}",
+                "rejected": [
+                ],
+                "rerouted": null,
+                "is_lagging": false,
+                "completed_tables": [
+                ]
+            },
+            "refused": [
+            ],
+            "started": [
+                "\"public\".\"outbox\"",
+                -7956739636212640945
+            ],
+            "asked_at": "${yesterday}T13:02:53.673311Z",
+            "ended_at": null,
+            "left_out": 0,
+            "not_sent": 0,
+            "is_canceled": false
+        },
+        "held_by": null,
+        "timeline": 1,
+        "created_at": "${yesterday}T13:02:37.487677+00:00",
+        "held_until": "${yesterday}T13:02:55.234973+00:00",
+        "slot_limit": null,
+        "updated_at": "${yesterday}T13:02:55.233694+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": "${before_seed}",
+        "system_identifier": "${system_identifier}"
+    }
+]$rows$);
+INSERT INTO pgoutbox.scheduled_outbox OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.scheduled_outbox, $rows$[
+    {
+        "id": "00000000-0000-0000-0000-000000000201",
+        "type": "scheduled",
+        "error": null,
+        "payload": {
+            "n": 201
+        },
+        "deliver_at": "${yesterday}T13:02:51.48616+00:00",
+        "schedule_id": 1,
+        "aggregate_id": "overdue",
+        "aggregate_type": "order",
+        "schedule_retry_at": null,
+        "schedule_created_at": "${yesterday}T13:02:51.490797+00:00"
+    },
+    {
+        "id": "00000000-0000-0000-0000-000000000202",
+        "type": "scheduled",
+        "error": null,
+        "payload": {
+            "n": 202
+        },
+        "deliver_at": "${yesterday}T13:02:51.48616+00:00",
+        "schedule_id": 2,
+        "aggregate_id": "overdue",
+        "aggregate_type": "order",
+        "schedule_retry_at": null,
+        "schedule_created_at": "${yesterday}T13:02:51.491345+00:00"
+    },
+    {
+        "id": "00000000-0000-0000-0000-000000000203",
+        "type": "scheduled",
+        "error": null,
+        "payload": {
+            "n": 203
+        },
+        "deliver_at": "infinity",
+        "schedule_id": 3,
+        "aggregate_id": "waiting",
+        "aggregate_type": "order",
+        "schedule_retry_at": null,
+        "schedule_created_at": "${yesterday}T13:02:51.491363+00:00"
+    },
+    {
+        "id": "00000000-0000-0000-0000-000000000001",
+        "type": "scheduled",
+        "error": "23505: duplicate key value violates unique constraint \"outbox_pkey\"",
+        "payload": {
+            "n": 1
+        },
+        "deliver_at": "${yesterday}T13:02:51.48616+00:00",
+        "schedule_id": 4,
+        "aggregate_id": "failed",
+        "aggregate_type": "order",
+        "schedule_retry_at": null,
+        "schedule_created_at": "${yesterday}T13:02:51.491373+00:00"
+    }
+]$rows$);
+INSERT INTO pgoutbox.unaccounted OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.unaccounted, $rows$[]$rows$);
+
+-- Already resent: [3,10,13,20,23,30,33,40,50]
