@@ -30,7 +30,7 @@ thread_local! {
     /// A configuration whose only purpose is its compiled JSON Schema, which all others share. It
     /// accepts only strings.
     static SCHEMA_CONFIG: Config = {
-        let text = "source: {postgres: {url: unused}}\nroutes: [{json_schema: {file: tests/schemas/string.json}}]";
+        let text = "source: {postgres: {url: unused}}\nroutes: [{json_schema: {file: ../schemas/string.json}}]";
         let file = None;
         Config::parse(text, file, /* env */ &|_| None).unwrap()
     };

@@ -288,10 +288,13 @@ fn http_can_be_off_in_two_ways() {
 /// Each file in `tests/wrong` contains one common mistake.
 #[test]
 fn common_mistakes_are_reported_with_their_location_and_a_correction() {
-    let files = std::fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
+    let files = std::fs::read_dir("../../tests/wrong").unwrap().map(|entry| entry.unwrap().path());
     let shard_flag = None;
     let error = |path: PathBuf| {
-        Config::load(&path, shard_flag).expect_err(&path.to_string_lossy()).to_string()
+        Config::load(&path, shard_flag)
+            .expect_err(&path.to_string_lossy())
+            .to_string()
+            .replace("../../", "")
     };
     let mut errors: Vec<String> = files.map(error).collect();
     errors.sort();

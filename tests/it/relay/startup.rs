@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::common::binary;
+use crate::common::repo_path;
 use crate::support::Lsn;
 use crate::support::{
     Database, PrivatePostgres, Refusal, Relay, Server, Settings, Topics, code_spans, kafka_brokers,
@@ -34,7 +35,7 @@ on_postgres!(
 /// location.
 #[test]
 fn an_invalid_configuration_is_reported_with_its_location() {
-    let files = fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
+    let files = fs::read_dir(repo_path("tests/wrong")).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<String> = files.map(|path| path.to_str().unwrap().to_owned()).collect();
     let commands = [&["run"][..], &["check"], &["init"], &["config", "show"], &["tail"]];
     // The commands take turns, so that each file needs only one run.

@@ -105,7 +105,7 @@ fn the_documented_defaults_match_the_parser() {
 
     // A table row is checked if its first two cells, the key and the default, are each a single
     // code span.
-    let documentation = std::fs::read_to_string("docs/configuration.md").unwrap();
+    let documentation = std::fs::read_to_string("../../docs/configuration.md").unwrap();
     let mut checked = 0;
     for row in documentation.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split(" | ").collect();

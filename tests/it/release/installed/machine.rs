@@ -34,7 +34,7 @@ impl Machine {
         command.args(["--pid", "--mount", "--cgroup", "--uts", "--fork", "--kill-child"]);
         // The script takes the release's root file system and the package. It installs the package
         // there, and then becomes systemd.
-        command.arg("tests/it/release/installed/boot.sh");
+        command.arg(repo_path("tests/it/release/installed/boot.sh"));
         let machines = env::var("DEBIAN_MACHINES").expect("run this test with `make test-dist`");
         command.arg(Path::new(&machines).join(release));
         command.arg(dist_artifact(".deb"));
