@@ -146,7 +146,7 @@ helm: ## Lint the Helm chart, render it to tests/helm and validate the manifests
 pictures: export PGOUTBOX_SERVICES_SYNC := off
 pictures: ## Regenerate the screenshots and the sample output in the manual
 	@dev/services install build postgres kafka rabbitmq chromium
-	SCREENSHOTS=target dev/with-services pictures postgres kafka rabbitmq -- dev/run-tests $(TEST_FEATURES) --test=it -- \
+	SCREENSHOTS='$(CURDIR)/target' dev/with-services pictures postgres kafka rabbitmq -- dev/run-tests $(TEST_FEATURES) --test=it -- \
 		--include-ignored readme_screenshots_are_regenerated samples_are_recorded_again a_dead_broker_outranks_parked_events
 	cp target/OneBrokerDown+Parked-1366.png docs/incident.png
 
@@ -176,8 +176,9 @@ chaos-dist: ## Run one chaos seed against the binary of `make dist` (CHAOS_SEED=
 	@dev/chaos
 
 # A build without the optional features has its own folder, so that one kind is never installed in place of the other.
-BUILD_FOLDER := target$(if $(MINIMAL),/minimal)
-BUILD_OPTIONS := $(if $(MINIMAL),--no-default-features --target-dir $(BUILD_FOLDER))
+IS_MINIMAL := $(filter-out 0,$(MINIMAL))
+BUILD_FOLDER := target$(if $(IS_MINIMAL),/minimal)
+BUILD_OPTIONS := $(if $(IS_MINIMAL),--no-default-features --target-dir $(BUILD_FOLDER))
 PROGRAM := $(BUILD_FOLDER)/release/pgoutbox
 
 install: writable-prefix $(PROGRAM) ## Build and install a release binary (PREFIX=/usr/local, DESTDIR=, MINIMAL=1)

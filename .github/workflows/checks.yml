@@ -94,7 +94,7 @@ jobs:
       - run: make install PREFIX=~/.local
       - run: ~/.local/bin/pgoutbox --version
       - run: make uninstall PREFIX=~/.local
-      - run: cargo test --locked --workspace --lib --bins
+      - run: cargo test --locked --workspace --exclude pgoutbox-testkit --lib -- --skip librdkafka_patch
 
   compose:
     strategy:

@@ -67,8 +67,8 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the folder in which rdkafka-sys has configured and built librdkafka. There is none if a
-/// program that uses this crate has chosen another way to get librdkafka.
+/// Returns the folder in which rdkafka-sys has configured and built librdkafka. There is none if
+/// the build has chosen another way to get librdkafka.
 fn configured_sources() -> Option<PathBuf> {
     let root = PathBuf::from(env::var_os("DEP_RDKAFKA_ROOT")?);
     root.join("Makefile.config").exists().then_some(root)

@@ -16,7 +16,7 @@ pub(super) async fn warn_of_other_server(
     skips_countdown: bool,
 ) {
     let Some(url) = url else { return };
-    if let Some(warning) = Box::pin(other_server_warning(config, url)).await {
+    if let Some(warning) = other_server_warning(config, url).await {
         prompt::warn_and_count_down(&warning, skips_countdown);
     }
 }

@@ -146,7 +146,7 @@ async fn confirm(
     limit: Duration,
 ) -> Result<&'static str, Failure> {
     let limit = limit.min(MAX_TIMEOUT);
-    match Box::pin(until_confirmed(config, change, expected, limit)).await? {
+    match until_confirmed(config, change, expected, limit).await? {
         Confirmation::Applied if expected == SinkState::Paused => Ok("nothing is in flight"),
         Confirmation::Applied => Ok("delivery continues"),
         Confirmation::NoRelayRunning => {

@@ -108,7 +108,7 @@ async fn plan_with_session(
     let requested_slot = options.slot.as_deref();
     if requested_slot.is_none() {
         // A copied file must not drop the slot of its original.
-        Box::pin(deployment::check_member_may_drop_slot(&session, config)).await?;
+        deployment::check_member_may_drop_slot(&session, config).await?;
     }
     let set = requested_slot.or(source.sharding.set_name.as_deref());
     let members = match requested_slot {

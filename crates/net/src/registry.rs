@@ -74,7 +74,7 @@ pub async fn resolve_route_schemas(
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
         // The registry may have rules for this version, such as one that requires encryption.
-        let loaded = Box::pin(load_prefix_rules(config, version, purpose)).await?;
+        let loaded = load_prefix_rules(config, version, purpose).await?;
         log_rules(&loaded);
     }
 

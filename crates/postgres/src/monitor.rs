@@ -170,7 +170,7 @@ impl MonitoredRelay {
                 result = &mut wait => return result,
                 () = sleep_until(self.instances.next_exchange_at()) => {}
             }
-            Box::pin(self.instances.exchange_if_due(session, &self.requests)).await;
+            self.instances.exchange_if_due(session, &self.requests).await;
             // `init` may have created the relay's state since the last sample.
             if self.instances.channel.stored_token().is_none() {
                 Box::pin(self.refresh_token(session)).await;
@@ -388,7 +388,7 @@ impl Monitor {
                 ticks.reset();
             }
 
-            Box::pin(monitored.instances.exchange_if_due(session, &monitored.requests)).await;
+            monitored.instances.exchange_if_due(session, &monitored.requests).await;
 
             // The state is read first, because it may change while the server answers.
             let state = relay.borrow().state.name();

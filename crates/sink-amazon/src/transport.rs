@@ -73,7 +73,7 @@ impl SignedTransport {
         let address = url.origin().ascii_serialization();
         let ca_file = env::var_os("AWS_CA_BUNDLE").filter(|it| !it.is_empty()).map(PathBuf::from);
         let tls = TlsFiles { ca_file, ..TlsFiles::default() };
-        let pool = Box::pin(open_pool(&address, &tls)).await.map_err(with_amazon_fix)?;
+        let pool = open_pool(&address, &tls).await.map_err(with_amazon_fix)?;
         Ok(Self { address, url, pool, credentials })
     }
 

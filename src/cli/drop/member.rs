@@ -35,7 +35,7 @@ pub(super) async fn to_be_dropped<'a>(
         return None;
     }
     if let Some(url) = &options.url
-        && Box::pin(other_server_warning(&postgres, url)).await.is_some()
+        && other_server_warning(&postgres, url).await.is_some()
     {
         return None;
     }

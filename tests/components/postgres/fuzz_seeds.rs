@@ -5,7 +5,7 @@
 //! `fuzz/seeds/stream`. To regenerate the seeds, run:
 //!
 //! ```text
-//! dev/with-services fuzz postgres -- dev/run-tests --features sabotage --test it -- --ignored servers_are_recorded
+//! dev/with-services fuzz postgres -- dev/run-tests --features sabotage --test=components -- --ignored servers_are_recorded
 //! ```
 
 use std::fs;

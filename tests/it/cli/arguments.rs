@@ -8,6 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::common::binary;
+use crate::common::repo_path;
 
 in_fast_suite!(
     the_configuration_file_may_precede_a_command_or_a_subcommand,
@@ -44,7 +45,7 @@ fn run_with_variable(line: &str, variable: Option<&str>) -> Outcome {
         fs::write(directory.path().join(format!("{name}.yaml")), text).unwrap();
     }
 
-    let program = env::var_os("TEST_BIN").unwrap_or(binary::program().into());
+    let program = repo_path(env::var_os("TEST_BIN").unwrap_or(binary::program().into()));
     let mut command = Command::new(program);
     command.current_dir(&directory).args(line.split(' ')).env_remove("PGOUTBOX_CONFIG");
     command.envs(variable.map(|file| ("PGOUTBOX_CONFIG", file)));

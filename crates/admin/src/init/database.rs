@@ -89,7 +89,7 @@ pub(super) async fn run_steps(
         // This fails if a newer release has written the stored state, before anything is changed.
         format::refuse_newer(session, slot).await?;
     }
-    Box::pin(deployment::check_member_may_use_slot(session, config)).await?;
+    deployment::check_member_may_use_slot(session, config).await?;
 
     let context = Context { config, settings, session, catalog_cache: &CatalogCache::default() };
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };

@@ -197,8 +197,7 @@ async fn decode_avro_with_route(
     };
     if let Some((registry, schema_id)) = avro.registry.as_ref().zip(schema_id) {
         let subject = avro.subject.as_deref();
-        let schema =
-            Box::pin(registry::avro_by_id(registry, avro.id_type, schema_id, subject)).await?;
+        let schema = registry::avro_by_id(registry, avro.id_type, schema_id, subject).await?;
         return Ok(schema.decode(data));
     }
 

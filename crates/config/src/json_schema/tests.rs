@@ -23,8 +23,8 @@ fn samples() -> Vec<String> {
     documents.map(str::to_owned).collect()
 }
 
-/// Returns the contents of the files with `extension` in `folder`, which is relative to the crate's
-/// root.
+/// Returns the contents of the files with `extension` in `folder`, which is relative to the
+/// repository's root.
 fn read_files(folder: &str, extension: &str) -> Vec<String> {
     let entries = fs::read_dir(Path::new(REPOSITORY).join(folder)).unwrap();
     let paths = entries

@@ -134,8 +134,7 @@ impl ScheduleTable {
                 return Ok(());
             }
         }
-        self.described_outbox =
-            Box::pin(Catalog::read_table(session, source, &self.outbox)).await?;
+        self.described_outbox = Catalog::read_table(session, source, &self.outbox).await?;
         self.event_columns =
             self.described_outbox().map_or_default(|outbox| outbox.resolver.event_columns());
         Ok(())

@@ -76,12 +76,12 @@ impl<B: Backend> Relay<B> {
     /// that moment would interrupt delivery.
     async fn load_schemas(&mut self) -> Result<(), Failure> {
         if self.schemas.get().is_none() {
-            let loaded = Box::pin(registry::resolve_route_schemas(
+            let loaded = registry::resolve_route_schemas(
                 &mut self.config.routes,
                 // Unlike a command, a relay need not load everything now, because it can load more
                 // subjects while it runs.
                 registry::LoadPurpose::Relay,
-            ))
+            )
             .await?;
             self.schemas.get_or_init(|| loaded);
         }

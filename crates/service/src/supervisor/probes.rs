@@ -79,7 +79,7 @@ async fn has_own_token(text: &RelayText) -> Result<bool, Failure> {
         return Ok(false);
     }
     match (text.source.postgres(), &text.member) {
-        (Some(source), Some(member)) => Ok(!Box::pin(is_copy(source, member)).await?),
+        (Some(source), Some(member)) => Ok(!is_copy(source, member).await?),
         _ => Ok(true),
     }
 }

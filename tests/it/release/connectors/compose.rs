@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{assert_payment_is_delivered, insert_and_read_from_kafka, insert_event_sql};
-use crate::common::read_repo_file;
+use crate::common::{REPOSITORY, read_repo_file};
 use crate::support::{
     Database, PrivatePostgres, Rabbit, RabbitVersion, Relay, Server, Settings, kafka_brokers,
     run_to_end,
@@ -127,9 +127,8 @@ impl Substitutions {
             // `%2f` is the default virtual host, and 7432 is the relay's default HTTP port.
             ("%2f".into(), rabbit.name().into()),
             (":7432".into(), format!(":{http_port}")),
-            // Tests run in the repository's root, which is also the base of the volume's relative
-            // path.
-            (container_config_path.into(), host_config_path.into()),
+            // The volume's path is relative to the repository's root.
+            (container_config_path.into(), format!("{REPOSITORY}/{host_config_path}")),
         ])
     }
 

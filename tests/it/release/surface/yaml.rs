@@ -6,6 +6,7 @@
 
 use serde_json::Value;
 
+use crate::common::REPOSITORY;
 use crate::support::surface_list::{
     Entries, assert_matches_list, member_paths, read_list, read_source_code, regex_captures,
 };
@@ -18,7 +19,10 @@ fn configuration_keys_match_the_list() {
         let file: Value = serde_saphyr::from_str(document).unwrap();
         // Collect the path of each key, such as `.source.postgres.url`, without any further prefix.
         observed.extend(member_paths("", &file));
-        let output = Relay::subcommand(&Settings::from(file), "config", &["show"]);
+        // The file finds its schemas through this variable.
+        let mut settings = Settings::from(file);
+        settings.environment.push(("CARGO_MANIFEST_DIR", REPOSITORY.to_owned()));
+        let output = Relay::subcommand(&settings, "config", &["show"]);
         assert!(
             output.status.success(),
             "tests/surface/every-key.yaml no longer loads: {output:?}"

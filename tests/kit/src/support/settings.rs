@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::{Database, EXCHANGE, Rabbit, Topics};
 use crate::common::binary;
 use crate::common::port::{free_port, free_ports};
+use crate::common::repo_path;
 
 /// A relay's configuration, and the executable and environment with which it runs.
 #[derive(Clone, Debug)]
@@ -213,14 +214,14 @@ impl From<Value> for Settings {
     fn from(file: Value) -> Self {
         // `TEST_BIN` lets the tests run another build, such as one for a different CPU
         // architecture.
-        let program = env::var_os("TEST_BIN").unwrap_or(binary::program().into());
+        let program = repo_path(env::var_os("TEST_BIN").unwrap_or(binary::program().into()));
         Self {
             file,
             literal_yaml: None,
             sabotage: None,
             has_short_waits: false,
             environment: Vec::new(),
-            program: program.into(),
+            program,
         }
     }
 }
