@@ -302,7 +302,7 @@ impl Preflight {
         // Only a validation, as by `pgoutbox check`, counts the rows of the gaps. A starting relay
         // leaves that to its monitor.
         if purpose == PreflightPurpose::Validate {
-            let gaps = list_gaps(&state, session, &config.source, catalog, &settings.user).await;
+            let gaps = list_gaps(state, session, &config.source, catalog, &settings.user).await;
             self.findings.extend(
                 gaps.into_iter()
                     .map(|gap| slot::gap_finding(&stored.row.slot, config.source.mode, gap)),

@@ -4,6 +4,8 @@
 //! Stubs replace the brokers' tools and record their arguments, so that a test can verify that
 //! every name is quoted.
 
+#![allow(clippy::unwrap_used, reason = "a test helper panics on purpose")]
+
 use std::process::Command;
 
 use pgoutbox_primitives::failure::Failure;

@@ -295,7 +295,7 @@ impl PinnedTables {
                 && has_gap(outcome)
             {
                 let TableGap { reason, fix, .. } =
-                    describe_gap(&state, &config.source, catalog, table, pin, &config.role);
+                    describe_gap(state, &config.source, catalog, table, pin, &config.role);
 
                 warn!(table = %table.name, reason, fix, "rows may not have been delivered, and cannot be backfilled automatically");
                 reported.push(table.oid);
@@ -474,7 +474,7 @@ fn backfill_obstacle(
     table: &Table,
 ) -> Option<Failure> {
     let pin = state.pin_of(table.oid)?;
-    let gap = describe_gap(&state, &config.source, catalog, table, pin, &config.role);
+    let gap = describe_gap(state, &config.source, catalog, table, pin, &config.role);
     let message = format!(
         "all tables wait, because table `{}` cannot be backfilled yet: {}",
         table.name, gap.reason

@@ -44,7 +44,7 @@ pub(super) async fn check(
     let finding = |abandoned: &InactiveSlot| {
         let is_own = config.source.slot.as_ref() == Some(&abandoned.slot);
         slot_finding(
-            &abandoned,
+            abandoned,
             if is_own { "this relay (now in polling mode)" } else { "another relay" },
         )
     };
