@@ -194,7 +194,7 @@ writable-prefix:
 $(PROGRAM): $(shell find Cargo.* crates librdkafka-patch src migrations -type f)
 	@dev/check-build-tools
 	@jobs=$$(dev/build-jobs) && \
-		echo 'Building pgoutbox with optimizations. A first build takes 5 to 20 minutes on two cores.' && \
+		echo 'Building pgoutbox with optimizations. A first build takes 10 to 20 minutes on two cores.' && \
 		CARGO_BUILD_JOBS=$$jobs cargo build --release --locked $(BUILD_OPTIONS)
 
 services-down: ## Stop the servers left by an interrupted run
