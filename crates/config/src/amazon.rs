@@ -1,8 +1,6 @@
 //! Parses `sinks.NAME.sqs` and `sinks.NAME.sns`, the sinks for Amazon SQS and SNS, and the `queue`
 //! or `topic` of their routes.
 
-#![cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only the sink reads the settings"))]
-
 mod route;
 
 #[cfg(test)]

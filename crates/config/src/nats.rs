@@ -4,8 +4,6 @@
 //! Subjects and headers can contain values from rows. The rules here keep such a value from
 //! addressing a system subject or setting a header that controls the server.
 
-#![cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the sink reads the settings"))]
-
 use std::path::PathBuf;
 use std::time::Duration;
 

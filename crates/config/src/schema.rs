@@ -20,7 +20,7 @@ pub struct SchemaConfig {
     /// For Protobuf, the zero-based index of the payload's message type in its `.proto` file, with
     /// one index per level of nesting, outermost first. `None` selects the first message type.
     pub message_index: Option<Vec<u32>>,
-    /// The bytes to prepend to each payload. They are empty until [`pgoutbox_net::registry`] has
+    /// The bytes to prepend to each payload. They are empty until `net::registry` has
     /// looked up the ID.
     pub prefix: Bytes,
     /// Whether events are sent although their subject has an encryption rule, which the relay

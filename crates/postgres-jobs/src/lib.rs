@@ -3,7 +3,7 @@
 //!
 //! `resend` sends delivered rows again, `audit` compares rows with their receipts, `retention`
 //! deletes delivered rows, and `schedule` moves due rows into an outbox table. No job uses
-//! [`source`](pgoutbox_postgres_source), and no source uses a job.
+//! `postgres::source`, and no source uses a job.
 
 pub mod resend;
 pub mod audit;

@@ -1,5 +1,5 @@
 //! Produces the ordered stream of events that the relay delivers.
-//! [`backend`](pgoutbox_postgres::backend) starts one source per session.
+//! `postgres::backend` starts one source per session.
 //!
 //! `wal` reads a replication slot. `poll` reads the tables, in polling mode and during every
 //! backfill. `preview` also reads the tables, for `tail` and `run --url`, but stores no progress.

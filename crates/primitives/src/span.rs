@@ -2,11 +2,6 @@
 //! bounded queue. It also parses the W3C `traceparent` header, which links such a span to the
 //! application's trace.
 
-#![cfg_attr(
-    not(feature = "otel"),
-    expect(dead_code, reason = "only the exporter reads the records")
-)]
-
 use std::fmt;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;

@@ -63,7 +63,6 @@ const MAX_SCHEMA_BYTES: usize = 1 << 20;
 /// Which members of a JSON object the Avro encoder may skip. Such a member is skipped, instead of
 /// making the payload invalid, if the schema has no field that can hold it.
 #[derive(Clone, Copy, Debug, Default)]
-#[cfg_attr(not(feature = "schemas"), expect(dead_code, reason = "only the encoder reads them"))]
 pub struct OptionalMembers {
     /// Members whose value is `null` may be skipped.
     pub nulls: bool,

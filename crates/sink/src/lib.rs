@@ -285,7 +285,7 @@ pub enum SessionNews<'a> {
     LatestRecords(&'a [ReceiptedRecord]),
     /// The oldest unconfirmed event was read at most this long ago. The events of that period
     /// would be sent again if the session ended now, so the Kafka sink must not
-    /// [retire](pgoutbox_sink_kafka) their topics yet.
+    /// retire their topics yet.
     UnconfirmedAge(Duration),
     /// An operator has fixed something, so every backoff ends. The relay then enqueues the events
     /// to retry.

@@ -12,7 +12,6 @@ use pgoutbox_postgres_client::{Limits, SqlSession, functions};
 use pgoutbox_postgres_replication::quote::literal;
 use pgoutbox_postgres_table::{Catalog, ServerRun};
 use pgoutbox_primitives::advice::INIT;
-use pgoutbox_primitives::boxed;
 use pgoutbox_primitives::failure::Failure;
 use pgoutbox_primitives::lsn::Lsn;
 use tokio_postgres::types::ToSql;
@@ -55,7 +54,6 @@ impl EpochClaim {
     /// Takes ownership of the parked events alone, without reading or writing the rest of the
     /// relay's state. Only tests need this.
     #[cfg(feature = "internals")]
-    #[boxed]
     pub async fn take(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
         Self::raise_epoch(session, slot, ServerRun::read(session).await?).await
     }
