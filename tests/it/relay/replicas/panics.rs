@@ -66,7 +66,7 @@ async fn kafka_tail_reader() {
     let environment = [("PGOUTBOX_PANIC_FILE", trigger.path().to_str().unwrap())];
     let mut doomed = Relay::start_with(&settings, /* arguments */ &[], &environment);
     assert_eq!(doomed.wait_exit().await.code(), Some(101), "{}", doomed.log());
-    assert_contains(&doomed.whole_log(), "panicked at src/");
+    assert_contains(&doomed.whole_log(), "panicked at crates/");
 
     let _relay = Relay::streaming(&settings).await;
     database.wait_confirmed(database.wal_end().await).await;
@@ -101,7 +101,7 @@ async fn assert_takeover(database: &Database, settings: &Settings, worker: &str)
     eprintln!("takeover after a panic in `{worker}`: {:.1?}", triggered_at.elapsed());
 
     let log = active.relay.whole_log();
-    assert_contains(&log, "panicked at src/");
+    assert_contains(&log, "panicked at crates/");
     // The sabotage formats its message, like a panic that quotes a payload.
     assert!(!log.contains("a test has requested"), "{log}");
 
